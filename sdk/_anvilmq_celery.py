@@ -1,8 +1,8 @@
 """Registers the anvilmq:// and anvilmqs:// schemes with Celery's messaging library, kombu.
 
-kombu has no entry points for transports, so Python calls `install` when it starts. Python 3.15 and newer read
-anvilmq_celery.start (PEP 829), and older versions read anvilmq_celery.pth. This module must stay fast, and imports nothing
-until the application imports kombu.
+kombu has no entry points for transports, so Python calls `install` when it starts. Python 3.15 and
+newer read anvilmq_celery.start (PEP 829), and older versions read anvilmq_celery.pth. This module
+must stay fast, and imports nothing until the application imports kombu.
 """
 
 import sys
@@ -18,7 +18,8 @@ class _Finder:
                 for scheme in ("anvilmq", "anvilmqs"):
                     aliases.setdefault(scheme, "anvilmq.contrib.celery:Transport")
         elif name == "celery.beat":
-            # A quiet beat loads its transport only when it sends the first task, which is too late to stop it.
+            # A quiet beat loads its transport only when it sends the first task, which is too late
+            # to stop it.
             from celery import signals
 
             signals.beat_init.connect(_on_beat_init, dispatch_uid="anvilmq")

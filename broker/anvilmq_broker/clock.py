@@ -32,8 +32,8 @@ class SystemClock:
 class BrokerTime:
     """Wall clock time that is protected from small backward steps.
 
-    If the wall clock is set back by up to a minute, this time pauses until the clock catches up. After a larger step it
-    follows the wall clock, and `stepped_back` reports the size of the step.
+    If the wall clock is set back by up to a minute, this time pauses until the clock catches up.
+    After a larger step it follows the wall clock, and `stepped_back` reports the size of the step.
     """
 
     def __init__(self, clock: Clock, last_ms: int = 0) -> None:

@@ -1,6 +1,7 @@
 """Measures the process's memory and returns freed memory to the operating system.
 
-Measuring needs Linux, and returning memory needs glibc. On other systems these functions do nothing.
+Measuring needs Linux, and returning memory needs glibc. On other systems these functions do
+nothing.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ _libc: Final = ctypes.CDLL(None) if sys.platform == "linux" else None
 def configure() -> None:
     """Stop glibc from keeping freed request buffers. Call this before starting any threads.
 
-    By default, each of gRPC's threads gets its own arena, and blocks of up to 32 MiB stay in the arena that freed them.
+    By default, each of gRPC's threads gets its own arena, and blocks of up to 32 MiB stay in the
+    arena that freed them.
     """
     if mallopt := getattr(_libc, "mallopt", None):
         mallopt(_M_ARENA_MAX, 1)

@@ -1,7 +1,8 @@
 """Collects metrics in each broker process and merges them for Prometheus.
 
-These collectors run on the hot path. Unlike those in prometheus-client, they take no locks and can record many equal
-observations in one call. The supervisor merges the snapshots and formats them with prometheus-client.
+These collectors run on the hot path. Unlike those in prometheus-client, they take no locks and can
+record many equal observations in one call. The supervisor merges the snapshots and formats them
+with prometheus-client.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ Labels = tuple[str, ...]
 class Sample(msgspec.Struct, frozen=True, array_like=True):
     """The value of a metric for one combination of labels.
 
-    For a histogram, `value` is the sum and `buckets` holds non-cumulative counts, ending with the +Inf bucket.
+    For a histogram, `value` is the sum and `buckets` holds non-cumulative counts, ending with the
+    +Inf bucket.
     """
 
     labels: list[str]
@@ -97,7 +99,9 @@ class Histogram:
 
     __slots__ = ("bounds", "help", "label_names", "name", "samples")
 
-    def __init__(self, name: str, help: str, *label_names: str, bounds: Sequence[float] = SECONDS) -> None:
+    def __init__(
+        self, name: str, help: str, *label_names: str, bounds: Sequence[float] = SECONDS
+    ) -> None:
         self.name, self.help, self.label_names, self.bounds = name, help, label_names, bounds
         self.samples: dict[Labels, _Buckets] = {}
 
@@ -116,8 +120,12 @@ class Histogram:
 
     def family(self) -> Family:
         """Return a serializable copy of the current values."""
-        samples = [Sample(list(labels), b.sum, list(b.counts)) for labels, b in self.samples.items()]
-        return Family(self.name, "histogram", self.help, list(self.label_names), samples, list(self.bounds))
+        samples = [
+            Sample(list(labels), b.sum, list(b.counts)) for labels, b in self.samples.items()
+        ]
+        return Family(
+            self.name, "histogram", self.help, list(self.label_names), samples, list(self.bounds)
+        )
 
 
 class QueueNames:
@@ -151,7 +159,11 @@ class QueueNames:
 
 def collect(owner: object) -> Snapshot:
     """Return the named metrics among an object's attributes, so that defining a metric also exports it."""
-    return [value.family() for value in vars(owner).values() if isinstance(value, Counter | Histogram) and value.name]
+    return [
+        value.family()
+        for value in vars(owner).values()
+        if isinstance(value, Counter | Histogram) and value.name
+    ]
 
 
 def drop_queue(owner: object, queue: str) -> None:
@@ -173,7 +185,10 @@ def merge(snapshots: Iterable[Snapshot]) -> Snapshot:
                 labels = tuple(sample.labels)
                 earlier = samples.get(labels)
                 samples[labels] = sample if earlier is None else _sum(earlier, sample)
-    return [msgspec.structs.replace(family, samples=list(samples.values())) for family, samples in merged.values()]
+    return [
+        msgspec.structs.replace(family, samples=list(samples.values()))
+        for family, samples in merged.values()
+    ]
 
 
 def _sum(one: Sample, other: Sample) -> Sample:
@@ -191,7 +206,8 @@ def render(snapshot: Snapshot) -> str:
     def convert(family: Family) -> Metric:
         if family.kind == "histogram":
             histogram = HistogramMetricFamily(family.name, family.help, labels=family.label_names)
-            # Queries match the `le` label as a string, so whole numbers must be written as "5" rather than "5.0".
+            # Queries match the `le` label as a string, so whole numbers must be written as "5"
+            # rather than "5.0".
             bounds = [*(f"{bound:g}" for bound in family.bounds), "+Inf"]
             for sample in family.samples:
                 buckets = list(zip(bounds, accumulate(sample.buckets), strict=True))

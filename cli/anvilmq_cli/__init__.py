@@ -1,4 +1,5 @@
 """The `anvilmq` command, built on the SDK's admin client.
 
-Slow imports (gRPC, protobuf, asyncio and rich) are deferred until a command needs them, which keeps `--help` fast.
+Slow imports (gRPC, protobuf, asyncio and rich) are deferred until a command needs them, which keeps
+`--help` fast.
 """

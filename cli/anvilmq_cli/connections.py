@@ -33,7 +33,9 @@ class Connection(msgspec.Struct, frozen=True):
     @property
     def overrides_app(self) -> bool:
         """Whether an address or credential was given on the command line."""
-        return any((self.url, self.token_file, self.ca_file, self.client_cert_file, self.client_key_file))
+        return any(
+            (self.url, self.token_file, self.ca_file, self.client_cert_file, self.client_key_file)
+        )
 
     def read_settings(self) -> Settings:
         from anvilmq.tooling.connection import read_settings
@@ -46,7 +48,9 @@ class Connection(msgspec.Struct, frozen=True):
             client_cert_file=self.client_cert_file,
             client_key_file=self.client_key_file,
         )
-        return msgspec.structs.replace(settings, tls_server_name=self.tls_server_name, user=self.user)
+        return msgspec.structs.replace(
+            settings, tls_server_name=self.tls_server_name, user=self.user
+        )
 
 
 @asynccontextmanager
@@ -79,5 +83,11 @@ async def _wait_ready(channel: Channel, within_s: float) -> None:
     deadline = clock.monotonic() + within_s
     with contextlib.suppress(errors.AnvilError):
         await retry.call_until(
-            deadline, lambda: channel, clock, random.random, GET_SERVER_INFO, GetServerInfoRequest(), try_s=within_s
+            deadline,
+            lambda: channel,
+            clock,
+            random.random,
+            GET_SERVER_INFO,
+            GetServerInfoRequest(),
+            try_s=within_s,
         )

@@ -42,15 +42,19 @@ from anvilmq_cli.workers import commands as workers
 if TYPE_CHECKING:
     from anvilmq.tooling.connection import Clock
 
-_HELP: Final = "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
+_HELP: Final = (
+    "Manage jobs, queues, workers, flows and schedules in AnvilMQ, a job broker for Kubernetes."
+)
 
-_COMMON_LEADING_OPTIONS: Final = frozenset({"--url", "--token-file", "-n", "--namespace", "--context", "--kubeconfig"})
+_COMMON_LEADING_OPTIONS: Final = frozenset(
+    {"--url", "--token-file", "-n", "--namespace", "--context", "--kubeconfig"}
+)
 """Options with a value that often precede the command, as in `kubectl anvilmq -n shop job list`."""
 
 # The base class of usage errors has a different name in each range of Typer versions.
-_UsageError: Final[type[Exception]] = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")][
-    -1
-]
+_UsageError: Final[type[Exception]] = [
+    base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")
+][-1]
 
 
 def main() -> NoReturn:
@@ -69,14 +73,21 @@ def reduce_garbage_collection(arguments: Sequence[str]) -> None:
         atexit.register(gc.freeze)  # The final collection skips frozen objects.
 
 
-def run(arguments: Sequence[str], environment: Environment, command: Any = None, program: str = "anvilmq") -> int:
+def run(
+    arguments: Sequence[str],
+    environment: Environment,
+    command: Any = None,
+    program: str = "anvilmq",
+) -> int:
     """Run a command line and return its exit code. With no arguments, print the help.
 
     `command` is the root of the Click command tree. The kubectl plugin passes its own, and the default is the CLI's.
     """
     command = command or _root_command(selected_command(arguments))
     try:
-        code = command.main(list(arguments) or ["--help"], prog_name=program, standalone_mode=False, obj=environment)
+        code = command.main(
+            list(arguments) or ["--help"], prog_name=program, standalone_mode=False, obj=environment
+        )
         environment.terminal.flush()
     except _UsageError as error:
         environment.terminal.error(_describe_usage_error(error))
@@ -114,7 +125,8 @@ def build_app(only: str | None = None, *, is_plugin: bool = False) -> typer.Type
     app = _group(_HELP, *_root_parameters())
     app.info.cls = Overview
     for name, (command, options) in _COMMANDS.items():
-        # The kubectl plugin omits `try`, which runs on this machine but would appear to run in the cluster.
+        # The kubectl plugin omits `try`, which runs on this machine but would appear to run in the
+        # cluster.
         if is_plugin and name == "try":
             continue
         if only in (None, name):
@@ -312,7 +324,9 @@ def _group(text: str, *options: inspect.Parameter) -> typer.Typer:
 
 
 def _root_parameters() -> list[inspect.Parameter]:
-    version_option = inspect.Parameter("version", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=_Version)
+    version_option = inspect.Parameter(
+        "version", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=_Version
+    )
     return [*shared_options(), version_option]
 
 

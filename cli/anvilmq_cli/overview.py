@@ -7,7 +7,16 @@ from typing import Any, Final
 from typer.core import TyperGroup
 
 _SECTIONS: Final = {
-    "Everyday commands": ("status", "job", "schedule", "flow", "queue", "add", "dashboard", "doctor"),
+    "Everyday commands": (
+        "status",
+        "job",
+        "schedule",
+        "flow",
+        "queue",
+        "add",
+        "dashboard",
+        "doctor",
+    ),
     "Run a broker or workers": ("try", "dev", "worker", "outbox"),
     "Bring in existing work": ("import", "load"),
     "Control order and duplicates": ("group", "receipt", "dedup"),
@@ -26,7 +35,10 @@ class Overview(TyperGroup):
             commands = {name: self.commands[name] for name in names if name in self.commands}
             with formatter.section(title):
                 formatter.write_dl(
-                    [(name.ljust(width), command.get_short_help_str(limit=100)) for name, command in commands.items()]
+                    [
+                        (name.ljust(width), command.get_short_help_str(limit=100))
+                        for name, command in commands.items()
+                    ]
                 )
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:

@@ -1,7 +1,7 @@
 """Registers functions as Typer commands, adding shared options and error handling.
 
-A command is a sync or async function that takes a `Cli` followed by its Typer parameters. It returns an exit code,
-or None for success.
+A command is a sync or async function that takes a `Cli` followed by its Typer parameters. It
+returns an exit code, or None for success.
 """
 
 from __future__ import annotations
@@ -38,16 +38,22 @@ TokenFile = Annotated[
 CaFile = Annotated[
     str | None,
     option(
-        "--ca-file FILE", "CA certificates to trust for TLS. Defaults to ANVILMQ_CA_FILE or the system certificates."
+        "--ca-file FILE",
+        "CA certificates to trust for TLS. Defaults to ANVILMQ_CA_FILE or the system certificates.",
     ),
 ]
 ClientCertFile = Annotated[
     str | None,
-    option("--client-cert-file FILE", "Certificate for mutual TLS. Defaults to ANVILMQ_CLIENT_CERT_FILE."),
+    option(
+        "--client-cert-file FILE",
+        "Certificate for mutual TLS. Defaults to ANVILMQ_CLIENT_CERT_FILE.",
+    ),
 ]
 ClientKeyFile = Annotated[
     str | None,
-    option("--client-key-file FILE", "Private key for mutual TLS. Defaults to ANVILMQ_CLIENT_KEY_FILE."),
+    option(
+        "--client-key-file FILE", "Private key for mutual TLS. Defaults to ANVILMQ_CLIENT_KEY_FILE."
+    ),
 ]
 Timeout = Annotated[
     str | None,
@@ -60,11 +66,15 @@ Timeout = Annotated[
 ]
 Quiet = Annotated[bool, option("-q --quiet", "Print only results and errors.")]
 Output = Annotated[
-    Format | None, option("-o --output table|wide|json|jsonl|yaml|name", "Output format. Defaults to table.")
+    Format | None,
+    option("-o --output table|wide|json|jsonl|yaml|name", "Output format. Defaults to table."),
 ]
 Decode = Annotated[
     bool,
-    option("--decode", "In JSON and YAML output, show JSON payloads as decodedData and decodedResult, not base64."),
+    option(
+        "--decode",
+        "In JSON and YAML output, show JSON payloads as decodedData and decodedResult, not base64.",
+    ),
 ]
 
 
@@ -75,8 +85,12 @@ def _print_help(context: typer.Context, requested: bool) -> None:
         raise typer.Exit
 
 
-Help = Annotated[bool, option("-h --help", "Show this message and exit.", is_eager=True, callback=_print_help)]
-HELP_OPTION: Final = inspect.Parameter("help", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=Help)
+Help = Annotated[
+    bool, option("-h --help", "Show this message and exit.", is_eager=True, callback=_print_help)
+]
+HELP_OPTION: Final = inspect.Parameter(
+    "help", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=Help
+)
 _OUTPUT: Final = {"output": Output, "decode": Decode}
 _CONNECTION: Final = {
     "url": Url,
@@ -121,14 +135,22 @@ def shared_options(*, prints_data: bool = True, connects: bool = True) -> list[i
         prints_data: Include the output format options.
         connects: Include the broker connection options.
     """
-    options = {**(_CONNECTION if connects else {}), "quiet": Quiet, **(_OUTPUT if prints_data else {})}
+    options = {
+        **(_CONNECTION if connects else {}),
+        "quiet": Quiet,
+        **(_OUTPUT if prints_data else {}),
+    }
     return [
-        inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=_DEFAULTS.get(name), annotation=annotation)
+        inspect.Parameter(
+            name, inspect.Parameter.KEYWORD_ONLY, default=_DEFAULTS.get(name), annotation=annotation
+        )
         for name, annotation in options.items()
     ]
 
 
-def with_signature(function: Callable[..., Any], parameters: list[inspect.Parameter]) -> Callable[..., Any]:
+def with_signature(
+    function: Callable[..., Any], parameters: list[inspect.Parameter]
+) -> Callable[..., Any]:
     """Set the signature from which Typer reads a function's options."""
     annotated: Any = function
     annotated.__signature__ = inspect.Signature(parameters)
@@ -136,23 +158,33 @@ def with_signature(function: Callable[..., Any], parameters: list[inspect.Parame
     return function
 
 
-def _make_callback(command: Command, shared: list[inspect.Parameter], ignored: Container[str]) -> Callable[..., Any]:
+def _make_callback(
+    command: Command, shared: list[inspect.Parameter], ignored: Container[str]
+) -> Callable[..., Any]:
     """Wrap a command in a function for Typer, whose signature has the command's own and the `shared` options.
 
     `ignored` names the options that are dropped if they come before the command's name.
     """
     own = _own_parameters(command)
-    context = inspect.Parameter("context", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context)
+    context = inspect.Parameter(
+        "context", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=typer.Context
+    )
 
     def call(context: typer.Context, **values: Any) -> None:
         """Run the command. Shared options after its name override the root options, which come before it."""
         del values["help"]  # --help has its own callback, which exits before this function runs.
         command_options = {parameter.name: values.pop(parameter.name) for parameter in shared}
-        root_options = {name: value for name, value in _root_options(context).items() if name not in ignored}
+        root_options = {
+            name: value for name, value in _root_options(context).items() if name not in ignored
+        }
         if unsupported := sorted(root_options.keys() - command_options.keys()):
             flag = f"--{unsupported[0].replace('_', '-')}"
-            raise exits.CommandExit(exits.USAGE, f"error: {flag}: not supported by {context.command_path}")
-        code = run_command(context.obj, {**root_options, **_without_unset(command_options)}, command, values)
+            raise exits.CommandExit(
+                exits.USAGE, f"error: {flag}: not supported by {context.command_path}"
+            )
+        code = run_command(
+            context.obj, {**root_options, **_without_unset(command_options)}, command, values
+        )
         if code:
             raise typer.Exit(code)
 
@@ -185,21 +217,30 @@ def _expand_flags(flags: type) -> list[inspect.Parameter]:
 def _root_options(context: typer.Context) -> dict[str, Any]:
     """Return the options that precede the command name, as in `anvilmq --url HOST:PORT job list`."""
     return _without_unset(
-        {parameter.name: context.find_root().params.get(parameter.name) for parameter in shared_options()}
+        {
+            parameter.name: context.find_root().params.get(parameter.name)
+            for parameter in shared_options()
+        }
     )
 
 
 def _without_unset(values: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in values.items() if value is not None and value is not False}
+    return {
+        name: value for name, value in values.items() if value is not None and value is not False
+    }
 
 
-def run_command(environment: Environment, shared: dict[str, Any], command: Command, values: dict[str, Any]) -> int:
+def run_command(
+    environment: Environment, shared: dict[str, Any], command: Command, values: dict[str, Any]
+) -> int:
     """Run a command, print any usage or SDK error, and return the exit code. CommandExit propagates."""
     from anvilmq.errors import AnvilError
 
     terminal = environment.terminal
     try:
-        code = _run(command, _cli(environment, shared), job_ids.resolve(values, environment.find_flow))
+        code = _run(
+            command, _cli(environment, shared), job_ids.resolve(values, environment.find_flow)
+        )
     except exits.UsageError as problem:
         terminal.error(f"error: {problem}")
         return exits.USAGE
@@ -224,7 +265,9 @@ def _cli(environment: Environment, shared: dict[str, Any]) -> Cli:
         timeout_s=times.duration_ms("--timeout", timeout) / 1_000 if timeout else None,
     )
     environment.terminal.quiet = bool(shared.get("quiet"))
-    printer = Printer(environment.terminal, Format(shared.get("output", "table")), decode="decode" in shared)
+    printer = Printer(
+        environment.terminal, Format(shared.get("output", "table")), decode="decode" in shared
+    )
     return Cli(environment, connection, printer)
 
 

@@ -1,7 +1,8 @@
 """Finds the steps that a run bypasses when an optional step fails (rule 9.4).
 
-A step that needs the result of a failed optional step is skipped, and that skip does not stop the steps after it. If the
-skipped step is a gate, the run continues without the check. `lint` predicts this, and the broker reports it.
+A step that needs the result of a failed optional step is skipped, and that skip does not stop the
+steps after it. If the skipped step is a gate, the run continues without the check. `lint` predicts
+this, and the broker reports it.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ class Links(NamedTuple):
 def step_after_skip(steps: Sequence[Links], optional: str, reader: Links) -> str | None:
     """Return the name of a step that still runs after `reader` is skipped, or None if there is no such step.
 
-    `reader` is skipped if it needs the result of the step named `optional`, and that step fails. A step whose condition
-    tests the failed step or a skipped one was written with this case in mind, so it does not count. `steps` must omit
-    the clean-up steps, which run in any case.
+    `reader` is skipped if it needs the result of the step named `optional`, and that step fails. A
+    step whose condition tests the failed step or a skipped one was written with this case in mind,
+    so it does not count. `steps` must omit the clean-up steps, which run in any case.
     """
     if optional not in reader.required:
         return None  # The failure does not skip `reader`.

@@ -18,7 +18,8 @@ def missing_dependency(error: ModuleNotFoundError, extra: str) -> str:
     """Return a message that names the missing module and the command that installs it.
 
     Raises:
-        ModuleNotFoundError: The module is part of AnvilMQ itself, so installing an extra would not help.
+        ModuleNotFoundError: The module is part of AnvilMQ itself, so installing an extra would not
+            help.
     """
     if (error.name or "").startswith("anvilmq"):
         raise error
@@ -28,8 +29,9 @@ def missing_dependency(error: ModuleNotFoundError, extra: str) -> str:
 def install_command(extra: str) -> str:
     """Return a shell command that installs an extra, such as "broker", into the running Python environment.
 
-    AnvilMQ is not on PyPI, so the command never requests it by name. It uses the checkout or wheel that AnvilMQ was
-    installed from. If that is not on this machine, it lists the extra's dependencies instead.
+    AnvilMQ is not on PyPI, so the command never requests it by name. It uses the checkout or wheel
+    that AnvilMQ was installed from. If that is not on this machine, it lists the extra's
+    dependencies instead.
     """
     distribution = importlib.metadata.distribution("anvilmq")
     origin = json.loads(distribution.read_text("direct_url.json") or "{}")
@@ -40,7 +42,9 @@ def install_command(extra: str) -> str:
         arguments = [*editable, f"{source}[{extra}]"]
     else:
         marker = re.compile(rf"""(; | and )extra == ['"]{extra}['"]$""")
-        arguments = [marker.sub("", line) for line in distribution.requires or () if marker.search(line)]
+        arguments = [
+            marker.sub("", line) for line in distribution.requires or () if marker.search(line)
+        ]
     return f"{_installer()} {shlex.join(arguments)}"
 
 

@@ -16,5 +16,8 @@ _MAX_DOUBLINGS: Final = 40
 
 def backoff_ms(delay_ms: int, max_delay_ms: int, failures: int, *, is_exponential: bool) -> int:
     """Return the delay after a number of failed attempts, which starts at 1, before jitter reduces it (rule 1.6)."""
-    # After 40 doublings, even a 1 ms delay exceeds the largest cap. Stopping there keeps the integer small.
-    return min(delay_ms << min(failures - 1, _MAX_DOUBLINGS) if is_exponential else delay_ms, max_delay_ms)
+    # After 40 doublings, even a 1 ms delay exceeds the largest cap. Stopping there keeps the
+    # integer small.
+    return min(
+        delay_ms << min(failures - 1, _MAX_DOUBLINGS) if is_exponential else delay_ms, max_delay_ms
+    )

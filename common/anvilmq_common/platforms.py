@@ -12,4 +12,6 @@ class UnsupportedPlatform(RuntimeError):
 def require_posix(feature: str) -> None:
     """Raise UnsupportedPlatform on Windows. Call this before importing the feature's modules."""
     if sys.platform == "win32":
-        raise UnsupportedPlatform(f"{feature} does not run on Windows; run it in WSL, which `wsl --install` sets up")
+        raise UnsupportedPlatform(
+            f"{feature} does not run on Windows; run it in WSL, which `wsl --install` sets up"
+        )

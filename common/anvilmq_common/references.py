@@ -1,6 +1,7 @@
 """The grammar of references such as `$(steps.list.result.files)` and `$(item)`, and where a step can use each (rule 9.5).
 
-The broker resolves references in data, the runner in pods, and the dashboard draws the dependencies that they imply.
+The broker resolves references in data, the runner in pods, and the dashboard draws the dependencies
+that they imply.
 """
 
 from __future__ import annotations
@@ -57,7 +58,9 @@ class Outline(NamedTuple):
             return Obstacle.UNKNOWN_STEP
         return Obstacle.RUNS_LAST if name in self.cleanups and not is_cleanup else None
 
-    def obstacle(self, reference: Reference, *, has_item: bool, is_cleanup: bool) -> Obstacle | None:
+    def obstacle(
+        self, reference: Reference, *, has_item: bool, is_cleanup: bool
+    ) -> Obstacle | None:
         """Return why a field of a step cannot use a reference, or None if it can."""
         if reference.part == "item":
             return None if has_item else Obstacle.NO_ITEM
@@ -65,7 +68,11 @@ class Outline(NamedTuple):
             return None if is_cleanup else Obstacle.NOT_CLEANUP
         if obstacle := self.dependency_obstacle(reference.step, is_cleanup=is_cleanup):
             return obstacle
-        return Obstacle.NOT_A_LOOP if reference.part == "items" and reference.step not in self.loops else None
+        return (
+            Obstacle.NOT_A_LOOP
+            if reference.part == "items" and reference.step not in self.loops
+            else None
+        )
 
 
 class Reference(NamedTuple):
@@ -99,7 +106,9 @@ def parse(name: str) -> Reference | None:
         raise SubstitutionError(f"{quote(name)} is not a valid reference; use {FORMS}")
     path = tuple(match["path"].split(".")[1:])
     if len(path) > MAX_FIELDS:
-        raise SubstitutionError(f"{quote(name)} has {len(path)} fields, but the limit is {MAX_FIELDS}")
+        raise SubstitutionError(
+            f"{quote(name)} has {len(path)} fields, but the limit is {MAX_FIELDS}"
+        )
     part = match["part"] or match["flow"] or match["item"]
     return Reference(match["step"] or "", path, part.removesuffix("?"), part.endswith("?"))
 

@@ -1,7 +1,8 @@
 """Reads the broker's and the operator's settings from command-line flags and environment variables.
 
-Each program declares a table of `Setting` rows. A flag takes precedence over its variable, and an empty variable
-counts as unset. This builds on argparse because importing pydantic for a settings library would slow down every start.
+Each program declares a table of `Setting` rows. A flag takes precedence over its variable, and an
+empty variable counts as unset. This builds on argparse because importing pydantic for a settings
+library would slow down every start.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ class ValueType(NamedTuple):
 
     Attributes:
         metavar: Placeholder for the value in the help text.
-        parse: Converts the string, or raises ValueError with a phrase that completes "it must be ...".
+        parse: Converts the string, or raises ValueError with a phrase that completes "it must be
+            ...".
     """
 
     metavar: str
@@ -58,8 +60,8 @@ class Setting(NamedTuple):
         type: Syntax of the value.
         default: The default as a user would write it, or a function that computes it.
         help: Description for the help text and the reference page.
-        repeated_flag: A flag to use instead of the derived one. It can be repeated, and its values are joined with
-            commas.
+        repeated_flag: A flag to use instead of the derived one. It can be repeated, and its values
+            are joined with commas.
     """
 
     prefix: str
@@ -84,7 +86,9 @@ class Setting(NamedTuple):
         return self.default if isinstance(self.default, str) else self.default()
 
 
-def build_parser(table: Sequence[Setting], program: str, description: str, epilog: str) -> argparse.ArgumentParser:
+def build_parser(
+    table: Sequence[Setting], program: str, description: str, epilog: str
+) -> argparse.ArgumentParser:
     """Create a command-line parser with one flag per setting."""
     parser = _Parser(
         prog=program,
@@ -92,7 +96,9 @@ def build_parser(table: Sequence[Setting], program: str, description: str, epilo
         epilog=f"Each flag overrides the environment variable shown next to it. {epilog}",
         allow_abbrev=False,
     )
-    parser.add_argument("--version", action="version", version=f"%(prog)s {importlib.metadata.version('anvilmq')}")
+    parser.add_argument(
+        "--version", action="version", version=f"%(prog)s {importlib.metadata.version('anvilmq')}"
+    )
     for setting in table:
         default = f", default: {text}" if (text := setting.default_text()) else ""
         parser.add_argument(
@@ -156,7 +162,9 @@ def size(low: int, high: int) -> ValueType:
         match = _SIZE.fullmatch(text)
         if match and low <= (number := int(match[1]) * _SIZE_UNITS[match[2]]) <= high:
             return number
-        raise ValueError(f"a number of bytes from {low} to {high}, optionally with a unit, such as 512KiB or 1MiB")
+        raise ValueError(
+            f"a number of bytes from {low} to {high}, optionally with a unit, such as 512KiB or 1MiB"
+        )
 
     return ValueType("SIZE", parse)
 
@@ -167,7 +175,10 @@ def _parse_duration_ms(text: str) -> int:
     match = _DURATION.fullmatch(text)
     if not text or match is None:
         raise ValueError("a duration with a unit, such as 110s, 2m or 1h30m")
-    return sum(int(number) * unit for number, unit in zip(match.groups(default="0"), _DURATION_UNITS_MS, strict=True))
+    return sum(
+        int(number) * unit
+        for number, unit in zip(match.groups(default="0"), _DURATION_UNITS_MS, strict=True)
+    )
 
 
 def _parse_boolean(text: str) -> bool:

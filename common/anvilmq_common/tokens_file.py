@@ -36,7 +36,11 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, kw_o
     @property
     def digest(self) -> bytes:
         """The SHA-256 of the token."""
-        return bytes.fromhex(self.token_sha256) if self.token_sha256 else hashlib.sha256(self.token.encode()).digest()
+        return (
+            bytes.fromhex(self.token_sha256)
+            if self.token_sha256
+            else hashlib.sha256(self.token.encode()).digest()
+        )
 
 
 def parse(text: str) -> list[Entry]:
@@ -48,7 +52,11 @@ def parse(text: str) -> list[Entry]:
         # The parser's message quotes the offending line, which may contain a token.
         mark = getattr(error, "problem_mark", None)
         where = f" at line {mark.line + 1}" if mark else ""
-        remedy = "; replace the tab with spaces" if mark and text[mark.index : mark.index + 1] == "\t" else ""
+        remedy = (
+            "; replace the tab with spaces"
+            if mark and text[mark.index : mark.index + 1] == "\t"
+            else ""
+        )
         raise TokensInvalid(f"invalid YAML{where}{remedy}") from None
     except msgspec.ValidationError as error:
         raise TokensInvalid(
@@ -58,7 +66,9 @@ def parse(text: str) -> list[Entry]:
     for entry in entries:
         _check(entry)
         if entry.digest in names:
-            raise TokensInvalid(f"entries {names[entry.digest]!r} and {entry.name!r} have the same token")
+            raise TokensInvalid(
+                f"entries {names[entry.digest]!r} and {entry.name!r} have the same token"
+            )
         names[entry.digest] = entry.name
     return entries
 
@@ -72,8 +82,11 @@ def _load(text: str) -> Any:
     try:
         return yaml.safe_load(text)
     except (ValueError, LookupError, AttributeError, TypeError, ArithmeticError, RecursionError):
-        # PyYAML does not wrap errors from constructing values, such as an invalid date, an empty !!int or deep nesting.
-        raise TokensInvalid("invalid YAML value, such as a nonexistent date; put string values in quotes") from None
+        # PyYAML does not wrap errors from constructing values, such as an invalid date, an empty
+        # !!int or deep nesting.
+        raise TokensInvalid(
+            "invalid YAML value, such as a nonexistent date; put string values in quotes"
+        ) from None
 
 
 def _check(entry: Entry) -> None:
@@ -83,7 +96,11 @@ def _check(entry: Entry) -> None:
         raise TokensInvalid(f"token_sha256 of entry {entry.name!r} must be 64 hexadecimal digits")
     for grant in entry.scopes:
         if grant.scope not in SCOPES:
-            raise TokensInvalid(f"entry {entry.name!r}: unknown scope {grant.scope!r}; use one of {', '.join(SCOPES)}")
+            raise TokensInvalid(
+                f"entry {entry.name!r}: unknown scope {grant.scope!r}; use one of {', '.join(SCOPES)}"
+            )
         for pattern in grant.queues:
             if not _PATTERN.fullmatch(pattern):
-                raise TokensInvalid(f"entry {entry.name!r}: {pattern!r} is not a valid queue name or * pattern")
+                raise TokensInvalid(
+                    f"entry {entry.name!r}: {pattern!r} is not a valid queue name or * pattern"
+                )

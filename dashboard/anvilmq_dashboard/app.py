@@ -13,7 +13,17 @@ from starlette.types import ASGIApp
 from anvilmq.errors import AnvilError
 from anvilmq_dashboard.actions import backfill, bulk, edits, runs, selection, single
 from anvilmq_dashboard.api.app import create_app as create_api
-from anvilmq_dashboard.pages import errors, flow_templates, flows, groups, jobs, overview, queues, schedulers, workers
+from anvilmq_dashboard.pages import (
+    errors,
+    flow_templates,
+    flows,
+    groups,
+    jobs,
+    overview,
+    queues,
+    schedulers,
+    workers,
+)
 from anvilmq_dashboard.web import error_pages, sign_in
 from anvilmq_dashboard.web.base_path import BasePathMiddleware
 from anvilmq_dashboard.web.context import route
@@ -22,7 +32,12 @@ from anvilmq_dashboard.web.sessions import Sessions
 
 
 def create_app(
-    sessions: Sessions, allowed_hosts: Sequence[str] = (), base_path: str = "", *, api: bool = False, log_url: str = ""
+    sessions: Sessions,
+    allowed_hosts: Sequence[str] = (),
+    base_path: str = "",
+    *,
+    api: bool = False,
+    log_url: str = "",
 ) -> ASGIApp:
     """Build the ASGI application. Every handler that is registered with `route` requires a session."""
     app = Starlette(
@@ -62,4 +77,6 @@ def create_app(
         exception_handlers={AnvilError: error_pages.show, HTTPException: error_pages.show},
     )
     app.state.sessions, app.state.log_url = sessions, log_url
-    return BasePathMiddleware(SecurityMiddleware(app, create_api(sessions, enabled=api), allowed_hosts), base_path)
+    return BasePathMiddleware(
+        SecurityMiddleware(app, create_api(sessions, enabled=api), allowed_hosts), base_path
+    )

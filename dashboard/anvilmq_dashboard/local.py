@@ -10,16 +10,21 @@ from anvilmq_common.install import missing_dependency
 
 
 @asynccontextmanager
-async def serve_if_possible(address: str, warn: Callable[[str], None], port: int | None = None) -> AsyncIterator[str]:
+async def serve_if_possible(
+    address: str, warn: Callable[[str], None], port: int | None = None
+) -> AsyncIterator[str]:
     """Serve on loopback and yield the URL. If the dashboard cannot start, warn and yield an empty string."""
     async with AsyncExitStack() as stack:
         url = ""
         try:
             from anvilmq_dashboard import server
 
-            # The host program may already use grpcio on another event loop, which grpcio does not support.
+            # The host program may already use grpcio on another event loop, which grpcio does not
+            # support.
             broker = Settings(address, transport="grpclib")
-            url = await stack.enter_async_context(server.serve(server.listen(port=port), broker, api=True))
+            url = await stack.enter_async_context(
+                server.serve(server.listen(port=port), broker, api=True)
+            )
         except ModuleNotFoundError as error:
             warn(f"the dashboard is disabled because {missing_dependency(error, 'dashboard')}")
         except OSError as error:

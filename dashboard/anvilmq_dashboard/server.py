@@ -30,7 +30,8 @@ def listen(host: str = "127.0.0.1", port: int | None = None) -> socket.socket:
         host = "0.0.0.0"  # noqa: S104 - the caller asked for every interface
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.create_server((host, port or 0), family=family, dualstack_ipv6=host == "::")
-    # Connections inherit this option. Without it, a small response waits 40 ms for the acknowledgement of its headers.
+    # Connections inherit this option. Without it, a small response waits 40 ms for the
+    # acknowledgement of its headers.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
 
@@ -50,12 +51,15 @@ async def serve(
 ) -> AsyncIterator[str]:
     """Serve the dashboard until the context exits, and yield its URL.
 
-    On a loopback address, the URL signs the user in with the token in `broker`. Elsewhere, that token is not used.
-    `api` turns on the HTTP API, which never uses it. `log_url` is the template of a link to a log viewer.
+    On a loopback address, the URL signs the user in with the token in `broker`. Elsewhere, that
+    token is not used. `api` turns on the HTTP API, which never uses it. `log_url` is the template
+    of a link to a log viewer.
     """
 
     def connect(token: str | None) -> Transport:
-        return create_transport(broker if token is None else replace(broker, token=token, token_file=None, user=""))
+        return create_transport(
+            broker if token is None else replace(broker, token=token, token_file=None, user="")
+        )
 
     local = ipaddress.ip_address(listener.getsockname()[0]).is_loopback
     with listener:
@@ -63,9 +67,17 @@ async def serve(
         await connect(None if local else "").close()
         # Allowed hosts mean that a proxy forwards requests from other machines.
         private = local and not allowed_hosts and proxy is None
-        sessions = Sessions(connect, allow_anonymous=allow_anonymous or private, timeout_s=timeout_s, proxy=proxy)
-        path = f"login?key={sessions.create_link_key()}" if local and (broker.token or broker.token_file) else ""
-        async with serve_sessions(listener, sessions, allowed_hosts, base_path, api=api, log_url=log_url) as url:
+        sessions = Sessions(
+            connect, allow_anonymous=allow_anonymous or private, timeout_s=timeout_s, proxy=proxy
+        )
+        path = (
+            f"login?key={sessions.create_link_key()}"
+            if local and (broker.token or broker.token_file)
+            else ""
+        )
+        async with serve_sessions(
+            listener, sessions, allowed_hosts, base_path, api=api, log_url=log_url
+        ) as url:
             yield url + path
 
 
@@ -80,20 +92,24 @@ async def serve_sessions(
     log_url: str = "",
 ) -> AsyncIterator[str]:
     """Serve the dashboard with the given broker connections, and yield its base URL."""
-    app = ShutdownMiddleware(create_app(sessions, allowed_hosts, base_path, api=api, log_url=log_url))
+    app = ShutdownMiddleware(
+        create_app(sessions, allowed_hosts, base_path, api=api, log_url=log_url)
+    )
     config = uvicorn.Config(
         app,
-        # By default, uvicorn prefers httptools if it is installed. That drops the body of a request with an Upgrade
-        # header, which Java's HttpClient sends.
+        # By default, uvicorn prefers httptools if it is installed. That drops the body of a request
+        # with an Upgrade header, which Java's HttpClient sends.
         http="h11",
         log_config=None,
         access_log=False,
         server_header=False,
         lifespan="off",
         ws="none",
-        # Trust in a proxy depends on the connection's address, which X-Forwarded-For must not replace.
+        # Trust in a proxy depends on the connection's address, which X-Forwarded-For must not
+        # replace.
         proxy_headers=False,
-        # Load balancers commonly reuse a connection for 60 seconds, and respond with 502 if it has been closed.
+        # Load balancers commonly reuse a connection for 60 seconds, and respond with 502 if it has
+        # been closed.
         timeout_keep_alive=75,
         timeout_graceful_shutdown=10,
     )
@@ -103,7 +119,11 @@ async def serve_sessions(
         host = "localhost"
     serving = asyncio.create_task(server.serve([listener]))
     try:
-        yield f"http://[{host}]:{port}{base_path}/" if ":" in host else f"http://{host}:{port}{base_path}/"
+        yield (
+            f"http://[{host}]:{port}{base_path}/"
+            if ":" in host
+            else f"http://{host}:{port}{base_path}/"
+        )
     finally:
         app.stop()
         server.should_exit = True

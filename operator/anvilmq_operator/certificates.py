@@ -1,7 +1,7 @@
 """Issues and renews the certificate with which a Broker's replicas authenticate each other.
 
-Each Broker has its own CA, which stays the same across renewals. The kubelet updates each pod's files at a different
-time, so replicas with the old and new certificates must trust each other.
+Each Broker has its own CA, which stays the same across renewals. The kubelet updates each pod's
+files at a different time, so replicas with the old and new certificates must trust each other.
 """
 
 from __future__ import annotations
@@ -41,20 +41,29 @@ def ensure(files: Mapping[str, str], now_ms: int) -> dict[str, str]:
 def _load(files: Mapping[str, str], stem: str, issuer: _Pair | None, now: datetime) -> _Pair | None:
     try:
         certificate = x509.load_pem_x509_certificate(files.get(f"{stem}.crt", "").encode())
-        key = serialization.load_pem_private_key(files.get(f"{stem}.key", "").encode(), password=None)
+        key = serialization.load_pem_private_key(
+            files.get(f"{stem}.key", "").encode(), password=None
+        )
         certificate.verify_directly_issued_by(issuer.certificate if issuer else certificate)
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
         return None
-    if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+    if (
+        not isinstance(key, ec.EllipticCurvePrivateKey)
+        or key.public_key() != certificate.public_key()
+    ):
         return None
-    return _Pair(certificate, key) if now < certificate.not_valid_after_utc - _RENEW_BEFORE else None
+    return (
+        _Pair(certificate, key) if now < certificate.not_valid_after_utc - _RENEW_BEFORE else None
+    )
 
 
 def _issue(issuer: _Pair | None, now: datetime) -> _Pair:
     """Issue a replica certificate, or a self-signed CA if there is no issuer."""
     key = ec.generate_private_key(ec.SECP256R1())
     signer = issuer.key if issuer else key
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, HOST if issuer else "AnvilMQ replica CA")])
+    subject = x509.Name(
+        [x509.NameAttribute(NameOID.COMMON_NAME, HOST if issuer else "AnvilMQ replica CA")]
+    )
     usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=issuer is None,
@@ -78,16 +87,24 @@ def _issue(issuer: _Pair | None, now: datetime) -> _Pair:
         # Python 3.13 verifies strictly, which requires the key usage and both key identifiers.
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
+        )
     )
     if issuer:
-        purposes = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+        purposes = x509.ExtendedKeyUsage(
+            [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+        )
         builder = builder.add_extension(purposes, critical=False)
-        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(HOST)]), critical=False)
+        builder = builder.add_extension(
+            x509.SubjectAlternativeName([x509.DNSName(HOST)]), critical=False
+        )
     return _Pair(builder.sign(signer, hashes.SHA256()), key)
 
 
 def _dump(stem: str, pair: _Pair) -> dict[str, str]:
     pem = serialization.Encoding.PEM
-    key = pair.key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    key = pair.key.private_bytes(
+        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
     return {f"{stem}.crt": pair.certificate.public_bytes(pem).decode(), f"{stem}.key": key.decode()}

@@ -24,7 +24,10 @@ class DesiredCondition(msgspec.Struct, frozen=True):
 
 
 def merge(
-    previous: Sequence[Mapping[str, Any]], desired: Sequence[DesiredCondition], generation: int, now_ms: int
+    previous: Sequence[Mapping[str, Any]],
+    desired: Sequence[DesiredCondition],
+    generation: int,
+    now_ms: int,
 ) -> list[dict[str, Any]]:
     """Merge the desired conditions into the previous ones, keeping conditions of other types.
 
@@ -57,7 +60,9 @@ def reason_of(status: Mapping[str, Any], type: Condition) -> str:
 
 def reconciling(*, active: bool, reason: Reason, message: str = "") -> DesiredCondition:
     """Build the Reconciling condition."""
-    return DesiredCondition(Condition.RECONCILING, Status.TRUE if active else Status.FALSE, reason, message)
+    return DesiredCondition(
+        Condition.RECONCILING, Status.TRUE if active else Status.FALSE, reason, message
+    )
 
 
 def not_stalled() -> DesiredCondition:
@@ -76,7 +81,9 @@ def settled(main: DesiredCondition) -> tuple[DesiredCondition, ...]:
     return (main, reconciling(active=False, reason=Reason.DONE), not_stalled())
 
 
-def waiting(main: DesiredCondition, reason: Reason = Reason.RETRYING) -> tuple[DesiredCondition, ...]:
+def waiting(
+    main: DesiredCondition, reason: Reason = Reason.RETRYING
+) -> tuple[DesiredCondition, ...]:
     """Build the conditions for a resource that the operator will retry."""
     return (main, reconciling(active=True, reason=reason, message=main.message), not_stalled())
 
@@ -109,7 +116,11 @@ def parse_ms(text: str | None) -> int | None:
 def _written(
     desired: DesiredCondition, before: Mapping[str, Any] | None, generation: int, now_ms: int
 ) -> dict[str, Any]:
-    same = before is not None and before.get("status") == desired.status and before.get("lastTransitionTime")
+    same = (
+        before is not None
+        and before.get("status") == desired.status
+        and before.get("lastTransitionTime")
+    )
     message = desired.message
     return {
         "type": str(desired.type),

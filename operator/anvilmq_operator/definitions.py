@@ -40,18 +40,24 @@ def owner(resource: model.Resource, manager: str) -> types_pb2.Owner:
     )
 
 
-def scheduler_request(resource: model.Resource, manager: str) -> scheduler_service_pb2.UpsertSchedulerRequest:
+def scheduler_request(
+    resource: model.Resource, manager: str
+) -> scheduler_service_pb2.UpsertSchedulerRequest:
     """Build the upsert request for a JobScheduler. Raises model.Malformed if the spec is invalid."""
     scheduler = definitions.scheduler(resource.key.name, resource.spec)
     scheduler.owner.CopyFrom(owner(resource, manager))
     return scheduler_service_pb2.UpsertSchedulerRequest(scheduler=scheduler, adopt=resource.adopts)
 
 
-def template_request(resource: model.Resource, manager: str) -> flow_template_service_pb2.UpsertFlowTemplateRequest:
+def template_request(
+    resource: model.Resource, manager: str
+) -> flow_template_service_pb2.UpsertFlowTemplateRequest:
     """Build the upsert request for a FlowTemplate. Raises model.Malformed if the spec is invalid."""
     template = definitions.template(resource.key.name, resource.spec)
     template.owner.CopyFrom(owner(resource, manager))
-    return flow_template_service_pb2.UpsertFlowTemplateRequest(template=template, adopt=resource.adopts)
+    return flow_template_service_pb2.UpsertFlowTemplateRequest(
+        template=template, adopt=resource.adopts
+    )
 
 
 def queue_request(resource: model.Resource, manager: str) -> queue_service_pb2.ApplyQueueRequest:
@@ -66,7 +72,11 @@ def needed_features(resource: model.Resource) -> list[str]:
     """Return the broker features that the fields of a definition need, or none if it is malformed."""
     builders = {model.JOB_SCHEDULER: scheduler_request, model.FLOW_TEMPLATE: template_request}
     try:
-        return list(features.of_message(builders.get(resource.key.kind, queue_request)(resource, "")).values())
+        return list(
+            features.of_message(
+                builders.get(resource.key.kind, queue_request)(resource, "")
+            ).values()
+        )
     except model.Malformed:
         return []
 
@@ -76,7 +86,9 @@ def stored_name(resource: model.Resource) -> str:
     return resource.spec.get("queueName") or resource.key.name
 
 
-def run_request(resource: model.Resource, template_hash: str) -> flow_template_service_pb2.RunFlowTemplateRequest:
+def run_request(
+    resource: model.Resource, template_hash: str
+) -> flow_template_service_pb2.RunFlowTemplateRequest:
     """Build the request that starts a FlowRun. The resource's UID is the run key, so retrying is safe."""
     spec = model.parse(resource.spec, model.RunSpec)
     return flow_template_service_pb2.RunFlowTemplateRequest(
@@ -91,7 +103,9 @@ def run_request(resource: model.Resource, template_hash: str) -> flow_template_s
 
 def cancel_request(flow_id: str, key: model.Key) -> flow_service_pb2.CancelFlowRequest:
     """Build the request that cancels the flow of a deleted FlowRun."""
-    return flow_service_pb2.CancelFlowRequest(flow_id=flow_id, reason=f"FlowRun {key.name} was deleted")
+    return flow_service_pb2.CancelFlowRequest(
+        flow_id=flow_id, reason=f"FlowRun {key.name} was deleted"
+    )
 
 
 def tree_height(nodes: list[specs.Node]) -> int:

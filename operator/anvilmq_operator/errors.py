@@ -13,7 +13,8 @@ class KubeError(OperatorError):
     """A Kubernetes API request failed.
 
     Attributes:
-        code: HTTP status, or 0 if there was no response. In that case, a write may still have succeeded.
+        code: HTTP status, or 0 if there was no response. In that case, a write may still have
+            succeeded.
         reason: Reason from the Status object, such as "AlreadyExists".
         message: Error message from the API server.
         causes: Reasons from the Status object's details.
@@ -64,8 +65,11 @@ class KubeError(OperatorError):
     @property
     def is_denied(self) -> bool:
         """Whether the request will keep failing until someone changes a permission, quota, policy or webhook."""
-        # The API server also responds with 403 while it discovers a new CRD or calculates a new quota.
-        is_warming_up = "cannot find RESTMapping" in self.message or "status unknown for quota" in self.message
+        # The API server also responds with 403 while it discovers a new CRD or calculates a new
+        # quota.
+        is_warming_up = (
+            "cannot find RESTMapping" in self.message or "status unknown for quota" in self.message
+        )
         if is_warming_up or self.is_namespace_terminating:
             return False
         # Admission policies and webhooks choose their own status codes.

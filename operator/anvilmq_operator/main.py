@@ -1,6 +1,7 @@
 """Entry point for `anvilmq-operator`.
 
-Signal handlers are installed before the slow imports. In a container this is PID 1, which ignores unhandled signals.
+Signal handlers are installed before the slow imports. In a container this is PID 1, which ignores
+unhandled signals.
 """
 
 from __future__ import annotations

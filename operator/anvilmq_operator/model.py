@@ -85,7 +85,9 @@ class Resource(msgspec.Struct, frozen=True):
     @property
     def fingerprint(self) -> tuple[object, ...]:
         """A value that changes when the user recreates the resource, or edits its spec or AnvilMQ annotations."""
-        annotations = sorted(item for item in self.annotations.items() if item[0].startswith(f"{GROUP}/"))
+        annotations = sorted(
+            item for item in self.annotations.items() if item[0].startswith(f"{GROUP}/")
+        )
         return self.uid, self.generation, *annotations
 
     @property
@@ -160,7 +162,11 @@ class Storage(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     @property
     def store(self) -> Store:
         """The store that the broker should run on, after any migration."""
-        return Store.VOLUME if self.postgres is None or self.postgres.migrate_to_volume else Store.POSTGRES
+        return (
+            Store.VOLUME
+            if self.postgres is None or self.postgres.migrate_to_volume
+            else Store.POSTGRES
+        )
 
     @property
     def outlives_broker(self) -> bool:
@@ -170,7 +176,9 @@ class Storage(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     @property
     def allows_migration(self) -> bool:
         """Whether the user has asked for existing data to be moved to `store`."""
-        return self.postgres is not None and (self.postgres.migrate_from_volume or self.postgres.migrate_to_volume)
+        return self.postgres is not None and (
+            self.postgres.migrate_from_volume or self.postgres.migrate_to_volume
+        )
 
 
 class Tls(msgspec.Struct, frozen=True):
@@ -328,13 +336,15 @@ def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: st
         "serviceAccount": defaults.service_account,
     }
     parsed = parse(
-        {**spec, **{name: {**values, **spec.get(name, {})} for name, values in sections.items()}}, BrokerSpec
+        {**spec, **{name: {**values, **spec.get(name, {})} for name, values in sections.items()}},
+        BrokerSpec,
     )
     if parsed.backup is not None or not defaults.backup or parsed.storage.store is Store.POSTGRES:
         return parsed
     backup = parse(defaults.backup, Backup)
     if backup.s3 is not None:
-        # Brokers must not share a prefix, because `restoreFrom: latest` could pick another broker's backup.
+        # Brokers must not share a prefix, because `restoreFrom: latest` could pick another broker's
+        # backup.
         s3 = msgspec.structs.replace(backup.s3, url=f"{backup.s3.url.rstrip('/')}/{namespace}")
         backup = msgspec.structs.replace(backup, s3=s3)
     return msgspec.structs.replace(parsed, backup=backup)
@@ -373,11 +383,13 @@ def default_image(defaults: BrokerDefaults, fallback: str) -> str:
     return defaults.image or fallback
 
 
-def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_namespace: str) -> EffectiveBroker:
+def effective(
+    spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_namespace: str
+) -> EffectiveBroker:
     """Fill the spec's unset fields from the defaults. Maps and lists are replaced rather than merged.
 
-    `image` is the fallback broker image. The NetworkPolicy uses `operator_namespace` to allow the operator's
-    connections.
+    `image` is the fallback broker image. The NetworkPolicy uses `operator_namespace` to allow the
+    operator's connections.
     """
     pod = msgspec.structs.replace(
         defaults.pod_template,
@@ -390,18 +402,24 @@ def effective(spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_n
     storage = spec.storage
     fallback = defaults.storage
     image = spec.image or default_image(defaults, image)
-    # The chart's default image is not published, so anyone could upload one under its name. It must therefore already
-    # be on the node, unless a digest ("@sha256:...") fixes its contents.
+    # The chart's default image is not published, so anyone could upload one under its name. It must
+    # therefore already be on the node, unless a digest ("@sha256:...") fixes its contents.
     is_local = image.partition(":")[0] == "anvilmq/broker" and "@" not in image
     return EffectiveBroker(
         spec=spec,
         image=image,
-        image_pull_policy="Never" if is_local else spec.image_pull_policy or defaults.image_pull_policy,
+        image_pull_policy="Never"
+        if is_local
+        else spec.image_pull_policy or defaults.image_pull_policy,
         image_pull_secrets=(spec.image_pull_secrets or defaults.image_pull_secrets or []),
         size=storage.size or fallback.size or DEFAULT_SIZE,
         storage_class_name=storage.storage_class_name or fallback.storage_class_name,
         access_mode=storage.access_mode or fallback.access_mode or DEFAULT_ACCESS_MODE,
-        resources=next(item for item in (spec.resources, defaults.resources, DEFAULT_RESOURCES) if item is not None),
+        resources=next(
+            item
+            for item in (spec.resources, defaults.resources, DEFAULT_RESOURCES)
+            if item is not None
+        ),
         pod=pod,
         grace_s=pod.termination_grace_period_seconds or DEFAULT_GRACE_S,
         operator_namespace=operator_namespace,

@@ -17,7 +17,8 @@ REVISION: Final = "ControllerRevision"
 PLACEHOLDER: Final = "/."
 """Part of the name of a handler that never runs, and only keeps its queue in the pool.
 
-That lets the runner run a template's older steps, or reminds the operator to clean up after a deleted resource.
+That lets the runner run a template's older steps, or reminds the operator to clean up after a
+deleted resource.
 """
 
 
@@ -75,7 +76,8 @@ class PoolSpec(msgspec.Struct, frozen=True, rename="camel"):
     def bound(self, taken: Collection[str] = ()) -> PoolSpec:
         """Return a copy of the spec in which every handler lists its queues explicitly.
 
-        The `taken` queues, which another runner serves, are removed. So is any handler that is left without a queue.
+        The `taken` queues, which another runner serves, are removed. So is any handler that is left
+        without a queue.
 
         Raises:
             Malformed: A handler names a queue that the pool does not have.
@@ -87,7 +89,9 @@ class PoolSpec(msgspec.Struct, frozen=True, rename="camel"):
             for handler in with_queues(self.handlers, self.queues)
         ]
         queues = tuple(queue for queue in self.queues if queue not in taken)
-        return replace(self, queues=queues, handlers=tuple(item for item in handlers if item.queues))
+        return replace(
+            self, queues=queues, handlers=tuple(item for item in handlers if item.queues)
+        )
 
 
 class RunnerConfig(msgspec.Struct, frozen=True):
@@ -100,7 +104,9 @@ class RunnerConfig(msgspec.Struct, frozen=True):
 
     def encode(self) -> str:
         """Serialize the configuration. It is compressed, so that hundreds of pod templates fit in an annotation."""
-        return base64.b64encode(gzip.compress(msgspec.json.encode(self, order="deterministic"), mtime=0)).decode()
+        return base64.b64encode(
+            gzip.compress(msgspec.json.encode(self, order="deterministic"), mtime=0)
+        ).decode()
 
     @classmethod
     def decode(cls, text: str) -> RunnerConfig:

@@ -174,7 +174,12 @@ WAITING: Final = frozenset(
 """Reasons that resolve automatically when a dependency becomes available."""
 
 DATABASE_PROBLEMS: Final = frozenset(
-    {Reason.SECRET_MISSING, Reason.DATABASE_UNREACHABLE, Reason.DATABASE_AUTH_FAILED, Reason.DATABASE_UNUSABLE}
+    {
+        Reason.SECRET_MISSING,
+        Reason.DATABASE_UNREACHABLE,
+        Reason.DATABASE_AUTH_FAILED,
+        Reason.DATABASE_UNUSABLE,
+    }
 )
 """Reasons for DatabaseAvailable=False."""
 
@@ -192,9 +197,18 @@ UNSUCCESSFUL: Final = frozenset(
 
 _COMMON: Final[Mapping[tuple[Condition, Status], frozenset[Reason]]] = {
     (Condition.RECONCILING, Status.TRUE): frozenset(
-        {Reason.PROGRESSING, Reason.RETRYING, Reason.RESIZING, Reason.DELETING, Reason.ROLLING_OUT, Reason.MIGRATING}
+        {
+            Reason.PROGRESSING,
+            Reason.RETRYING,
+            Reason.RESIZING,
+            Reason.DELETING,
+            Reason.ROLLING_OUT,
+            Reason.MIGRATING,
+        }
     ),
-    (Condition.RECONCILING, Status.FALSE): frozenset({Reason.DONE, Reason.PAUSED, Reason.DEADLINE_EXCEEDED}),
+    (Condition.RECONCILING, Status.FALSE): frozenset(
+        {Reason.DONE, Reason.PAUSED, Reason.DEADLINE_EXCEEDED}
+    ),
     (Condition.STALLED, Status.TRUE): STALLED,
     (Condition.STALLED, Status.FALSE): frozenset({Reason.OK}),
     (Condition.SUSPENDED, Status.TRUE): frozenset({Reason.SPEC_SUSPENDED, Reason.BROKER_SUSPENDED}),
@@ -211,7 +225,13 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         **_COMMON,
         (Condition.READY, Status.TRUE): frozenset({Reason.AVAILABLE}),
         (Condition.READY, Status.FALSE): frozenset(
-            {Reason.PROVISIONING, Reason.POD_NOT_READY, Reason.NODE_NOT_READY, Reason.SUSPENDED, Reason.MIGRATING}
+            {
+                Reason.PROVISIONING,
+                Reason.POD_NOT_READY,
+                Reason.NODE_NOT_READY,
+                Reason.SUSPENDED,
+                Reason.MIGRATING,
+            }
         )
         | STALLED,
         (Condition.STALLED, Status.TRUE): STALLED | {Reason.DEADLINE_EXCEEDED},
@@ -223,7 +243,13 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         (Condition.DATABASE_AVAILABLE, Status.UNKNOWN): frozenset({Reason.NOT_CONNECTED}),
         (Condition.UP_TO_DATE, Status.TRUE): frozenset({Reason.CURRENT, Reason.PINNED}),
         (Condition.UP_TO_DATE, Status.FALSE): frozenset(
-            {Reason.AWAITING_TURN, Reason.BACKING_UP, Reason.UPGRADING, Reason.UPGRADE_FAILED, Reason.UPGRADE_STOPPED}
+            {
+                Reason.AWAITING_TURN,
+                Reason.BACKING_UP,
+                Reason.UPGRADING,
+                Reason.UPGRADE_FAILED,
+                Reason.UPGRADE_STOPPED,
+            }
         ),
     },
     "JobScheduler": {
@@ -242,7 +268,9 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
                 Reason.OVERDUE,
             }
         ),
-        (Condition.RUNS_HEALTHY, Status.UNKNOWN): frozenset({Reason.NO_RESULT, Reason.BROKER_NOT_READY}),
+        (Condition.RUNS_HEALTHY, Status.UNKNOWN): frozenset(
+            {Reason.NO_RESULT, Reason.BROKER_NOT_READY}
+        ),
         (Condition.OVERDUE, Status.TRUE): frozenset({Reason.OVERDUE}),
         (Condition.OVERDUE, Status.FALSE): frozenset({Reason.ON_TIME}),
     },
@@ -251,13 +279,18 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
     "WorkerPool": {
         (Condition.READY, Status.TRUE): frozenset({Reason.AVAILABLE, Reason.IDLE}),
         (Condition.READY, Status.FALSE): WAITING | STALLED | {Reason.STARTING},
-        **{place: reasons for place, reasons in _COMMON.items() if place[0] is not Condition.SUSPENDED},
+        **{
+            place: reasons
+            for place, reasons in _COMMON.items()
+            if place[0] is not Condition.SUSPENDED
+        },
     },
     "FlowRun": {
         (Condition.SUCCEEDED, Status.TRUE): frozenset({Reason.SUCCEEDED}),
         (Condition.SUCCEEDED, Status.FALSE): UNSUCCESSFUL,
         (Condition.SUCCEEDED, Status.UNKNOWN): WAITING | {Reason.PENDING, Reason.RUNNING},
-        (Condition.RECONCILING, Status.TRUE): _COMMON[Condition.RECONCILING, Status.TRUE] | {Reason.PAUSED},
+        (Condition.RECONCILING, Status.TRUE): _COMMON[Condition.RECONCILING, Status.TRUE]
+        | {Reason.PAUSED},
         (Condition.RECONCILING, Status.FALSE): frozenset({Reason.DONE, Reason.REQUEST_DENIED}),
         (Condition.STALLED, Status.TRUE): UNSUCCESSFUL,
         (Condition.STALLED, Status.FALSE): frozenset({Reason.OK}),

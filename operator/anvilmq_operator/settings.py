@@ -146,8 +146,12 @@ def _parse_cluster(text: str) -> str:
 
 
 def _parse_dashboard_url(text: str) -> str:
-    if len(text) > 256 or not re.fullmatch(r"(https?://([A-Za-z0-9._~:/%-]|\{namespace\})+)?", text):
-        raise ValueError("a URL of up to 256 characters without a query, such as https://{namespace}.example.com")
+    if len(text) > 256 or not re.fullmatch(
+        r"(https?://([A-Za-z0-9._~:/%-]|\{namespace\})+)?", text
+    ):
+        raise ValueError(
+            "a URL of up to 256 characters without a query, such as https://{namespace}.example.com"
+        )
     return text
 
 
@@ -191,8 +195,18 @@ TABLE: Final = (
         "Namespace to watch. Repeat the flag to watch several. By default, all namespaces are watched.",
         repeated_flag="--watch-namespace",
     ),
-    _setting("broker_image", ValueType("IMAGE", _parse_image), "", "Default container image for Brokers. Required."),
-    _setting("broker_defaults", ValueType("FILE", _parse_defaults), "", "YAML file with defaults for Broker fields."),
+    _setting(
+        "broker_image",
+        ValueType("IMAGE", _parse_image),
+        "",
+        "Default container image for Brokers. Required.",
+    ),
+    _setting(
+        "broker_defaults",
+        ValueType("FILE", _parse_defaults),
+        "",
+        "YAML file with defaults for Broker fields.",
+    ),
     _setting(
         "max_concurrent_upgrades",
         ValueType("COUNT", _parse_count),
@@ -223,10 +237,25 @@ TABLE: Final = (
         SERVICE_ACCOUNT,
         "Directory that contains the token and ca.crt files. Change this when running outside the cluster.",
     ),
-    _setting("kubeconfig", ValueType("FILE", str), "", "Kubeconfig file to use instead of the pod's service account."),
-    _setting("context", ValueType("NAME", str), "", "Kubeconfig context. Defaults to the file's current context."),
+    _setting(
+        "kubeconfig",
+        ValueType("FILE", str),
+        "",
+        "Kubeconfig file to use instead of the pod's service account.",
+    ),
+    _setting(
+        "context",
+        ValueType("NAME", str),
+        "",
+        "Kubeconfig context. Defaults to the file's current context.",
+    ),
     _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
-    _setting("log_format", one_of("json", "console"), "json", "Log format. Use 'console' for human-readable output."),
+    _setting(
+        "log_format",
+        one_of("json", "console"),
+        "json",
+        "Log format. Use 'console' for human-readable output.",
+    ),
     _setting(
         "resync_seconds",
         _SECONDS,
@@ -240,7 +269,10 @@ TABLE: Final = (
         "Reconnect a Kubernetes API watch after this many seconds without activity.",
     ),
     _setting(
-        "poll_seconds", _SECONDS, "5", "Initial interval for polling running flows and brokers that are not ready."
+        "poll_seconds",
+        _SECONDS,
+        "5",
+        "Initial interval for polling running flows and brokers that are not ready.",
     ),
     _setting("implicit_brokers", BOOLEAN, "1", "Set to 0 to never create a default Broker."),
     _setting("worker_pools", BOOLEAN, "1", "Set to 0 to ignore WorkerPools."),
@@ -287,8 +319,18 @@ TABLE: Final = (
         "",
         "Hosts to which a namespace can send its notices with its own Secret, anvilmq-notices.",
     ),
-    _setting("notice_errors", BOOLEAN, "0", "Set to 1 to include error messages in the changes of a notice."),
-    _setting("notice_interval_seconds", _SECONDS, "60", "Minimum interval between the notices of one namespace."),
+    _setting(
+        "notice_errors",
+        BOOLEAN,
+        "0",
+        "Set to 1 to include error messages in the changes of a notice.",
+    ),
+    _setting(
+        "notice_interval_seconds",
+        _SECONDS,
+        "60",
+        "Minimum interval between the notices of one namespace.",
+    ),
     _setting(
         "notice_settle_seconds",
         _SECONDS,
@@ -301,7 +343,9 @@ TABLE: Final = (
         "",
         "Interval at which the notice of a lasting problem is repeated.",
     ),
-    _setting("notice_cluster", ValueType("NAME", _parse_cluster), "", "Name of this cluster in notices."),
+    _setting(
+        "notice_cluster", ValueType("NAME", _parse_cluster), "", "Name of this cluster in notices."
+    ),
     _setting(
         "notice_dashboard_url",
         ValueType("URL", _parse_dashboard_url),
@@ -311,7 +355,9 @@ TABLE: Final = (
 )
 
 
-def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> Settings:
+def read(
+    arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None
+) -> Settings:
     """Read the settings from the given arguments and environment, which default to those of the process.
 
     Raises:
@@ -320,7 +366,11 @@ def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
     """
     environ = os.environ if environ is None else environ
     # The operator treats an empty flag as unset, like an empty variable.
-    flags = {name: value for name, value in vars(parser().parse_args(arguments)).items() if value not in ("", [""])}
+    flags = {
+        name: value
+        for name, value in vars(parser().parse_args(arguments)).items()
+        if value not in ("", [""])
+    }
     values, problems = resolve(TABLE, flags, environ)
     server = api_server(environ)
     kubeconfig, context = values.pop("kubeconfig"), values.pop("context")
@@ -352,7 +402,10 @@ def parser() -> argparse.ArgumentParser:
 
 def api_server(environ: Mapping[str, str]) -> str:
     """Return the API server's URL, or an empty string outside a pod."""
-    host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
+    host, port = (
+        environ.get("KUBERNETES_SERVICE_HOST", ""),
+        environ.get("KUBERNETES_SERVICE_PORT", "443"),
+    )
     if not host:
         return ""
     return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"

@@ -22,13 +22,17 @@ class Telemetry:
             registry=self.registry,
             buckets=(0.005, 0.02, 0.1, 0.5, 2, 10, 60, 600),
         )
-        self.reconcile_errors = self._counter("reconcile_errors", "Reconciliations that failed.", "kind")
+        self.reconcile_errors = self._counter(
+            "reconcile_errors", "Reconciliations that failed.", "kind"
+        )
         self.watch_age_seconds = self._gauge(
             "watch_age_seconds",
             "Time since the operator last received a watch event or verified its cache against the API server.",
             "kind",
         )
-        self.api_requests = self._counter("api_requests", "Requests to the API server.", "verb", "code")
+        self.api_requests = self._counter(
+            "api_requests", "Requests to the API server.", "verb", "code"
+        )
         self.broker_rpc = self._counter("broker_rpc", "RPCs sent to brokers.", "method", "code")
         self.objects = self._gauge("objects", "Number of custom resources.", "kind", "ready")
         self.drift = self._counter(
@@ -59,12 +63,22 @@ class Telemetry:
             "notices", "Attempts to send a notice, by whether it was sent or refused.", "outcome"
         )
         self.notices_failing = self._gauge(
-            "notices_failing", "1 while a namespace has a notice that cannot be sent.", "notice_namespace"
+            "notices_failing",
+            "1 while a namespace has a notice that cannot be sent.",
+            "notice_namespace",
         )
-        self.pool_replicas = self._gauge("pool_replicas", "Desired replicas of all WorkerPools together.")
-        self.pool_scalings = self._counter("pool_scalings", "Changes to the size of a WorkerPool.", "direction")
-        self.event_loop_lag_seconds = self._gauge("event_loop_lag_seconds", "Scheduling delay of the event loop.")
-        self.build = self._gauge("build_info", "Always 1. The label holds the operator version.", "version")
+        self.pool_replicas = self._gauge(
+            "pool_replicas", "Desired replicas of all WorkerPools together."
+        )
+        self.pool_scalings = self._counter(
+            "pool_scalings", "Changes to the size of a WorkerPool.", "direction"
+        )
+        self.event_loop_lag_seconds = self._gauge(
+            "event_loop_lag_seconds", "Scheduling delay of the event loop."
+        )
+        self.build = self._gauge(
+            "build_info", "Always 1. The label holds the operator version.", "version"
+        )
         self.build.labels(metadata.version("anvilmq")).set(1)
 
     def text(self) -> bytes:
@@ -82,7 +96,11 @@ def configure_logs(log_level: str, log_format: str) -> None:
     """Configure logging to stderr. Libraries log only warnings and errors."""
     level = getattr(logging, log_level.upper())
     as_json = log_format == "json"
-    renderer = structlog.processors.JSONRenderer() if as_json else structlog.dev.ConsoleRenderer(colors=False)
+    renderer = (
+        structlog.processors.JSONRenderer()
+        if as_json
+        else structlog.dev.ConsoleRenderer(colors=False)
+    )
     common: list[structlog.typing.Processor] = [
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True, key="ts"),
@@ -91,7 +109,8 @@ def configure_logs(log_level: str, log_format: str) -> None:
     structlog.configure(
         processors=[structlog.contextvars.merge_contextvars, *common, renderer],
         wrapper_class=structlog.make_filtering_bound_logger(level),
-        # Write each line in one call. Unbuffered print() uses two, so lines from different threads could interleave.
+        # Write each line in one call. Unbuffered print() uses two, so lines from different threads
+        # could interleave.
         logger_factory=structlog.WriteLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )

@@ -1,7 +1,7 @@
 """Low-level access to the broker's unary RPCs, used by the CLI and the operator.
 
-Requests and responses are protobuf messages from `anvilmq_proto.v1`. To add and run jobs, use `anvilmq.Anvil`.
-The module is long because it has one documented method per RPC.
+Requests and responses are protobuf messages from `anvilmq_proto.v1`. To add and run jobs, use
+`anvilmq.Anvil`. The module is long because it has one documented method per RPC.
 """
 
 from __future__ import annotations
@@ -29,18 +29,21 @@ BULK_S: Final = 30.0
 STORAGE_S: Final = 3_600.0
 """Default timeout in seconds for backups and compactions."""
 
-GET_SERVER_INFO = method("SystemService", "GetServerInfo", system.GetServerInfoRequest, system.GetServerInfoResponse)
+GET_SERVER_INFO = method(
+    "SystemService", "GetServerInfo", system.GetServerInfoRequest, system.GetServerInfoResponse
+)
 
 
 class Admin:
     """A client with one method per unary RPC. Calls are neither batched nor retried.
 
-    Each method takes the RPC's request message and an optional `timeout_s`, and returns the response message.
+    Each method takes the RPC's request message and an optional `timeout_s`, and returns the
+    response message.
 
     Args:
         transport: The connection to use. Call the methods on its event loop, and close it yourself.
-        timeout_s: Default timeout in seconds. If unset, the timeout is 5 seconds, or 30 seconds for batches and
-            filters. Long polls get 5 seconds more than their `wait_ms`.
+        timeout_s: Default timeout in seconds. If unset, the timeout is 5 seconds, or 30 seconds for
+            batches and filters. Long polls get 5 seconds more than their `wait_ms`.
     """
 
     def __init__(self, transport: Transport, *, timeout_s: float | None = None) -> None:
@@ -48,7 +51,11 @@ class Admin:
         self._timeout_s = timeout_s
 
     async def _call(
-        self, response_type: type[Resp], request: Message, timeout_s: float | None, default_s: float = CALL_S
+        self,
+        response_type: type[Resp],
+        request: Message,
+        timeout_s: float | None,
+        default_s: float = CALL_S,
     ) -> Resp:
         rpc = method_returning(response_type)
         chosen = timeout_s if timeout_s is not None else self._timeout_s
@@ -76,7 +83,9 @@ class Admin:
 
     # Events
 
-    def watch_events(self, request: event.WatchEventsRequest) -> AsyncGenerator[event.WatchEventsResponse, None]:
+    def watch_events(
+        self, request: event.WatchEventsRequest
+    ) -> AsyncGenerator[event.WatchEventsResponse, None]:
         """Stream events until the generator is closed. Unlike `Anvil.events`, this does not reconnect."""
 
         async def requests() -> AsyncIterator[event.WatchEventsRequest]:
@@ -86,11 +95,13 @@ class Admin:
 
     # Jobs
 
-    async def add_job(self, request: job.AddJobRequest, *, timeout_s: float | None = None) -> job.AddJobResponse:
+    async def add_job(
+        self, request: job.AddJobRequest, *, timeout_s: float | None = None
+    ) -> job.AddJobResponse:
         """Add a job.
 
-        The job may have been added even if the call raises `Unavailable` or `DeadlineExceeded`, so retry only with an
-        idempotency key.
+        The job may have been added even if the call raises `Unavailable` or `DeadlineExceeded`, so
+        retry only with an idempotency key.
 
         Raises:
             IdempotencyKeyReused: The key was used with a different request.
@@ -105,7 +116,8 @@ class Admin:
     ) -> job.AddJobBulkResponse:
         """Add several jobs in one transaction.
 
-        The call is safe to retry if it sets `producer_id` and `seq`, or if every job has an idempotency key.
+        The call is safe to retry if it sets `producer_id` and `seq`, or if every job has an
+        idempotency key.
 
         Raises:
             BatchTooLarge: The request exceeds 1,000 jobs or 16 MiB.
@@ -113,7 +125,9 @@ class Admin:
         """
         return await self._call(job.AddJobBulkResponse, request, timeout_s, BULK_S)
 
-    async def get_job(self, request: job.GetJobRequest, *, timeout_s: float | None = None) -> job.GetJobResponse:
+    async def get_job(
+        self, request: job.GetJobRequest, *, timeout_s: float | None = None
+    ) -> job.GetJobResponse:
         """Return a job, including the reason why it is waiting.
 
         Raises:
@@ -121,17 +135,23 @@ class Admin:
         """
         return await self._call(job.GetJobResponse, request, timeout_s)
 
-    async def list_jobs(self, request: job.ListJobsRequest, *, timeout_s: float | None = None) -> job.ListJobsResponse:
+    async def list_jobs(
+        self, request: job.ListJobsRequest, *, timeout_s: float | None = None
+    ) -> job.ListJobsResponse:
         """Return a page of matching jobs, newest first. Continue until `next_page_token` is empty."""
         return await self._call(job.ListJobsResponse, request, timeout_s, BULK_S)
 
-    async def wait_job(self, request: job.WaitJobRequest, *, timeout_s: float | None = None) -> job.WaitJobResponse:
+    async def wait_job(
+        self, request: job.WaitJobRequest, *, timeout_s: float | None = None
+    ) -> job.WaitJobResponse:
         """Return a job when it finishes or after `wait_ms`, which can be up to 60,000.
 
         Raises:
             JobNotFound: The job does not exist.
         """
-        return await self._call(job.WaitJobResponse, request, timeout_s, request.wait_ms / 1_000 + CALL_S)
+        return await self._call(
+            job.WaitJobResponse, request, timeout_s, request.wait_ms / 1_000 + CALL_S
+        )
 
     async def list_job_logs(
         self, request: job.ListJobLogsRequest, *, timeout_s: float | None = None
@@ -153,13 +173,16 @@ class Admin:
         """
         return await self._call(job.CancelJobResponse, request, timeout_s)
 
-    async def retry_job(self, request: job.RetryJobRequest, *, timeout_s: float | None = None) -> job.RetryJobResponse:
+    async def retry_job(
+        self, request: job.RetryJobRequest, *, timeout_s: float | None = None
+    ) -> job.RetryJobResponse:
         """Run a finished job again.
 
         Raises:
             JobNotFound: The job does not exist.
             KeyHeld: Another job now holds its idempotency key or deduplication ID.
-            JobStateConflict: The job has not finished, possibly because an earlier call restarted it.
+            JobStateConflict: The job has not finished, possibly because an earlier call restarted
+                it.
         """
         return await self._call(job.RetryJobResponse, request, timeout_s)
 
@@ -252,7 +275,9 @@ class Admin:
         self, request: worker.ClaimJobsRequest, *, timeout_s: float | None = None
     ) -> worker.ClaimJobsResponse:
         """Lease up to `max_jobs` jobs, waiting up to `wait_ms` for one. The call is safe to retry with a `claim_id`."""
-        return await self._call(worker.ClaimJobsResponse, request, timeout_s, request.wait_ms / 1_000 + CALL_S)
+        return await self._call(
+            worker.ClaimJobsResponse, request, timeout_s, request.wait_ms / 1_000 + CALL_S
+        )
 
     async def settle_jobs(
         self, request: worker.SettleJobsRequest, *, timeout_s: float | None = None
@@ -337,7 +362,8 @@ class Admin:
     ) -> receipt.DeleteReceiptResponse:
         """Delete the receipt for an idempotency key, so that the key can be reused.
 
-        The call is not safe to retry. If a new job has reused the key, a second call deletes that job's receipt too.
+        The call is not safe to retry. If a new job has reused the key, a second call deletes that
+        job's receipt too.
         """
         return await self._call(receipt.DeleteReceiptResponse, request, timeout_s)
 
@@ -471,13 +497,16 @@ class Admin:
         """
         return await self._call(flow.CancelFlowResponse, request, timeout_s, BULK_S)
 
-    async def add_flow(self, request: flow.AddFlowRequest, *, timeout_s: float | None = None) -> flow.AddFlowResponse:
+    async def add_flow(
+        self, request: flow.AddFlowRequest, *, timeout_s: float | None = None
+    ) -> flow.AddFlowResponse:
         """Add a tree of jobs in one transaction. The call is safe to retry if the root has an idempotency key.
 
         Raises:
             FlowTooDeep: The tree has too many levels.
             FlowTooLarge: The tree has too many jobs.
-            IdempotencyKeyReused: The key is in use. For an identical request, the metadata contains `same_request`.
+            IdempotencyKeyReused: The key is in use. For an identical request, the metadata contains
+                `same_request`.
         """
         return await self._call(flow.AddFlowResponse, request, timeout_s, BULK_S)
 
@@ -503,7 +532,9 @@ class Admin:
         """
         return await self._call(flow.AddFlowMergeResponse, request, timeout_s, BULK_S)
 
-    async def get_flow(self, request: flow.GetFlowRequest, *, timeout_s: float | None = None) -> flow.GetFlowResponse:
+    async def get_flow(
+        self, request: flow.GetFlowRequest, *, timeout_s: float | None = None
+    ) -> flow.GetFlowResponse:
         """Return a flow or one of its subtrees, with job counts by state.
 
         Raises:
@@ -539,7 +570,8 @@ class Admin:
         """Approve or reject a step. The call is safe to retry.
 
         Raises:
-            JobStateConflict: The step has the opposite decision, has ended without one, or has been retried.
+            JobStateConflict: The step has the opposite decision, has ended without one, or has been
+                retried.
             SignalExists: The step was approved with another value.
         """
         return await self._call(flow.DecideApprovalResponse, request, timeout_s)

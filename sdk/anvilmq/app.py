@@ -69,24 +69,26 @@ def _require_queue_keyword(job: Callable[P, R]) -> Callable[P, R]:
 class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     """An application's job definitions and its connection to a broker.
 
-    The app reads the environment and connects on first use, so you can create it at import time, and pass the connection
-    settings to `configure` later. It is safe to use from any thread, greenlet, event loop or forked child. Use
-    `async with` or `with` to close it automatically.
+    The app reads the environment and connects on first use, so you can create it at import time,
+    and pass the connection settings to `configure` later. It is safe to use from any thread,
+    greenlet, event loop or forked child. Use `async with` or `with` to close it automatically.
 
     Args:
-        url: The broker address, as `host:port`, `anvilmq://host:port` or, for TLS, `anvilmqs://host:port`. Defaults to
-            `ANVILMQ_URL`, or `localhost:50051` if that is unset.
+        url: The broker address, as `host:port`, `anvilmq://host:port` or, for TLS,
+            `anvilmqs://host:port`. Defaults to `ANVILMQ_URL`, or `localhost:50051` if that is
+            unset.
         token: A bearer token. Defaults to `ANVILMQ_TOKEN`.
-        token_file: A file that contains the token. It is reloaded when the broker rejects the token. Defaults to
-            `ANVILMQ_TOKEN_FILE`.
+        token_file: A file that contains the token. It is reloaded when the broker rejects the
+            token. Defaults to `ANVILMQ_TOKEN_FILE`.
         ca_file: A PEM file of CA certificates to trust. Defaults to `ANVILMQ_CA_FILE`.
         client_cert_file: A PEM certificate for mutual TLS. Defaults to `ANVILMQ_CLIENT_CERT_FILE`.
         client_key_file: The certificate's private key, if it is in a separate file. Defaults to
             `ANVILMQ_CLIENT_KEY_FILE`.
-        codec: An object that transforms payloads and results, for example to encrypt them. Its `encode` and `decode`
-            methods each take and return the data and its content type.
-        strict_payloads: Reject every payload and result that would not arrive equal. By default, conversions such as
-            a tuple that arrives as a list are allowed, and are logged once per job type.
+        codec: An object that transforms payloads and results, for example to encrypt them. Its
+            `encode` and `decode` methods each take and return the data and its content type.
+        strict_payloads: Reject every payload and result that would not arrive equal. By default,
+            conversions such as a tuple that arrives as a list are allowed, and are logged once per
+            job type.
     """
 
     def __init__(
@@ -135,41 +137,54 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     ) -> Decorator:
         """Register a function as a job handler.
 
-        The handler takes `(job, args)`, and can omit either parameter or both. A single parameter is the job if it is
-        annotated with `Job`, or is named `job` and has no annotation. The annotation of `args` sets the payload type,
-        and the return annotation sets the result type. A result over the size limit fails the job permanently. Async
-        handlers run on the worker's event loop, and sync handlers run in threads.
+        The handler takes `(job, args)`, and can omit either parameter or both. A single parameter
+        is the job if it is annotated with `Job`, or is named `job` and has no annotation. The
+        annotation of `args` sets the payload type, and the return annotation sets the result type.
+        A result over the size limit fails the job permanently. Async handlers run on the worker's
+        event loop, and sync handlers run in threads.
 
         Args:
             queue: The queue that the job is added to.
             name: The job name. Defaults to the function's name.
-            aliases: Further names that this handler runs, such as its name before a rename. New jobs never get them.
-            extra_queues: Other queues on which workers run this handler. A call selects one with its `queue` option.
-            retry_on: The only exception types to retry. By default, every exception is retried. `Retry`, timeouts and
-                crashes are retried in either case.
-            no_retry_on: Exception types that fail the job without a retry, even if they match `retry_on`.
-            isolation: "process" runs the handler in a child process, which is killed on a timeout or cancellation.
-                "none" runs it in the worker's process. Defaults to the worker's setting.
-            ignore_result: Discard whatever the handler returns, so that the job completes without a result.
-            strict: Recommended for durable handlers. Each retry of a step starts a new run, a cancellation stops called
-                jobs before the handler compensates, and the job is held if a replay cannot show what the first run saw.
-            on_final_failure: A sync or async function that the worker calls with `(job, args, error)` when an attempt
-                has failed and the job will not be retried. Its exceptions are logged.
+            aliases: Further names that this handler runs, such as its name before a rename. New
+                jobs never get them.
+            extra_queues: Other queues on which workers run this handler. A call selects one with
+                its `queue` option.
+            retry_on: The only exception types to retry. By default, every exception is retried.
+                `Retry`, timeouts and crashes are retried in either case.
+            no_retry_on: Exception types that fail the job without a retry, even if they match
+                `retry_on`.
+            isolation: "process" runs the handler in a child process, which is killed on a timeout
+                or cancellation. "none" runs it in the worker's process. Defaults to the worker's
+                setting.
+            ignore_result: Discard whatever the handler returns, so that the job completes without a
+                result.
+            strict: Recommended for durable handlers. Each retry of a step starts a new run, a
+                cancellation stops called jobs before the handler compensates, and the job is held
+                if a replay cannot show what the first run saw.
+            on_final_failure: A sync or async function that the worker calls with
+                `(job, args, error)` when an attempt has failed and the job will not be retried. Its
+                exceptions are logged.
             **options: Default options for this job. See `JobOptions`.
 
         Returns:
             A decorator that turns the handler into a `JobDef`.
 
         Raises:
-            ValueError: A name or option is invalid, or the app already has a job with this queue and name.
+            ValueError: A name or option is invalid, or the app already has a job with this queue
+                and name.
             TypeError: The handler needs other arguments, or an option has the wrong type.
         """
         if isinstance(extra_queues, str) or not all(map(option_values.is_queue_name, extra_queues)):
-            raise ValueError(f"extra_queues must be a list of queue names, such as ['urgent'], got {extra_queues!r}")
+            raise ValueError(
+                f"extra_queues must be a list of queue names, such as ['urgent'], got {extra_queues!r}"
+            )
         if isinstance(aliases, str) or not all(
             isinstance(one, str) and option_values.is_job_name(one) for one in aliases
         ):
-            raise ValueError(f"aliases must be a list of job names, such as ['old_name'], got {aliases!r}")
+            raise ValueError(
+                f"aliases must be a list of job names, such as ['old_name'], got {aliases!r}"
+            )
         if callable(on_final_failure):
             hooks.warn_if_never_run(on_final_failure, "on_final_failure", stacklevel=4)
         final = exception_types("no_retry_on", no_retry_on)
@@ -200,13 +215,25 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     @overload
     def ref(self, queue: str, name: str, **options: Unpack[JobOptions]) -> JobRef[Any, Any]: ...
     @overload
-    def ref(self, queue: str, name: str, payload: type[A], **options: Unpack[JobOptions]) -> JobRef[A, Any]: ...
+    def ref(
+        self, queue: str, name: str, payload: type[A], **options: Unpack[JobOptions]
+    ) -> JobRef[A, Any]: ...
     @overload
     def ref(
-        self, queue: str, name: str, payload: type[A], result: type[R], **options: Unpack[JobOptions]
+        self,
+        queue: str,
+        name: str,
+        payload: type[A],
+        result: type[R],
+        **options: Unpack[JobOptions],
     ) -> JobRef[A, R]: ...
     def ref(
-        self, queue: str, name: str, payload: Any = Any, result: Any = Any, **options: Unpack[JobOptions]
+        self,
+        queue: str,
+        name: str,
+        payload: Any = Any,
+        result: Any = Any,
+        **options: Unpack[JobOptions],
     ) -> JobRef[Any, Any]:
         """Refer to a job whose handler is defined in another program.
 
@@ -225,7 +252,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     def handle(self, job_id: str) -> Handle[Any]:
         """Return a handle to any job without contacting the broker.
 
-        Its payload and result have the types that this app's handler declares, or are plain JSON values if it has none.
+        Its payload and result have the types that this app's handler declares, or are plain JSON
+        values if it has none.
 
         Args:
             job_id: The job ID.
@@ -248,10 +276,11 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
 
         Args:
             specs: Jobs created with `JobRef.spec`. The iterable is consumed one batch at a time.
-            atomic: Add all jobs or none. If a job is rejected, its error is raised with `index` set to its position.
+            atomic: Add all jobs or none. If a job is rejected, its error is raised with `index` set
+                to its position.
             timeout: Time limit per batch. Defaults to 30 seconds.
-            on_progress: Called after each batch with the number of jobs processed and the total, which is None if
-                unknown.
+            on_progress: Called after each batch with the number of jobs processed and the total,
+                which is None if unknown.
 
         Returns:
             A handle or an error for each job.
@@ -275,11 +304,20 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         return bulk.drive_sync(self._bulk(specs, atomic, timeout, on_progress))
 
     def _bulk(
-        self, specs: Iterable[Spec[R]], atomic: bool, timeout: Duration | None, on_progress: Progress | None
+        self,
+        specs: Iterable[Spec[R]],
+        atomic: bool,
+        timeout: Duration | None,
+        on_progress: Progress | None,
     ) -> bulk.Steps[R]:
         timeout_s = BATCH_TIMEOUT_S if timeout is None else durations.parse_s(timeout)
         return bulk.steps(
-            self.client, specs, atomic=atomic, timeout_s=timeout_s, on_progress=on_progress, middleware=self.middleware
+            self.client,
+            specs,
+            atomic=atomic,
+            timeout_s=timeout_s,
+            on_progress=on_progress,
+            middleware=self.middleware,
         )
 
     def add_middleware(self, middleware: Middleware) -> None:
@@ -289,11 +327,18 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             middleware: An instance of a `Middleware` subclass.
 
         Raises:
-            TypeError: The argument is not a `Middleware` instance, or a method lacks its context manager decorator.
+            TypeError: The argument is not a `Middleware` instance, or a method lacks its context
+                manager decorator.
         """
         if not isinstance(middleware, Middleware):
-            raise TypeError(f"middleware must be an instance of a Middleware subclass, got {middleware!r}")
-        undecorated = (inspect.isgeneratorfunction, inspect.isasyncgenfunction, inspect.iscoroutinefunction)
+            raise TypeError(
+                f"middleware must be an instance of a Middleware subclass, got {middleware!r}"
+            )
+        undecorated = (
+            inspect.isgeneratorfunction,
+            inspect.isasyncgenfunction,
+            inspect.iscoroutinefunction,
+        )
         for name in ("enqueue", "attempt", "attempt_async", "outbox_poll"):
             if any(check(getattr(middleware, name)) for check in undecorated):
                 keyword, prefix = ("async def", "async") if name == "attempt_async" else ("def", "")
@@ -306,27 +351,33 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     def on_startup(self, hook: S) -> S:
         """Register a function that each worker process calls before it accepts jobs, or a lifespan.
 
-        Hooks run in registration order. If one raises an exception, the worker does not start. A lifespan is a
-        generator function that yields once, or a context manager. It is left after the shutdown hooks have run, or as
-        soon as a later startup hook fails.
+        Hooks run in registration order. If one raises an exception, the worker does not start. A
+        lifespan is a generator function that yields once, or a context manager. It is left after
+        the shutdown hooks have run, or as soon as a later startup hook fails.
 
         Args:
-            hook: A function without arguments, or a lifespan, which can take this app as its argument. Async code runs
-                on the handlers' event loop, and sync code runs in a thread.
+            hook: A function without arguments, or a lifespan, which can take this app as its
+                argument. Async code runs on the handlers' event loop, and sync code runs in a
+                thread.
 
         Returns:
             The hook, so that this method works as a decorator.
         """
         hooks.warn_if_never_run(hook, "on_startup", allow_lifespan=True)
-        takes_app = inspect.isroutine(hook) and any(item.default is item.empty for item in signatures.positional(hook))
+        takes_app = inspect.isroutine(hook) and any(
+            item.default is item.empty for item in signatures.positional(hook)
+        )
         function = cast("Callable[..., object]", hook)
-        self.startup_hooks.append(functools.partial(function, self) if takes_app and hooks.is_lifespan(hook) else hook)
+        self.startup_hooks.append(
+            functools.partial(function, self) if takes_app and hooks.is_lifespan(hook) else hook
+        )
         return hook
 
     def on_shutdown(self, hook: H) -> H:
         """Register a function that each worker process calls after its last job.
 
-        Hooks run in reverse registration order, and only if all startup hooks succeeded. Exceptions are logged.
+        Hooks run in reverse registration order, and only if all startup hooks succeeded. Exceptions
+        are logged.
 
         Args:
             hook: An async or sync function, as for `on_startup`.
@@ -377,16 +428,19 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
 
         Args:
             queues: Queue names. Defaults to every queue that the token can read.
-            kinds: Event kinds, such as "completed" and "failed". A "gap" is reported regardless of the filters.
+            kinds: Event kinds, such as "completed" and "failed". A "gap" is reported regardless of
+                the filters.
             job_id: Only watch this job.
             flow_id: Only watch the jobs of this flow.
             scheduler: Only watch this scheduler and the jobs that it creates.
-            cursor: Resume after this cursor, or pass "oldest" for all stored events. Defaults to new events only.
+            cursor: Resume after this cursor, or pass "oldest" for all stored events. Defaults to
+                new events only.
             include_payload: Include results and progress values.
 
         Returns:
-            An iterator for async or blocking code. It raises `Unavailable` if the watch cannot start within 5 seconds,
-            `PermissionDenied` if the token cannot read a queue, and `InvalidArgument` for an invalid cursor or filter.
+            An iterator for async or blocking code. It raises `Unavailable` if the watch cannot
+            start within 5 seconds, `PermissionDenied` if the token cannot read a queue, and
+            `InvalidArgument` for an invalid cursor or filter.
 
         Raises:
             TypeError: `queues` or `kinds` is a single string.
@@ -396,7 +450,9 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             if isinstance(value, str):
                 raise TypeError(f"{name} must be a list. Use {name}=[{value!r}]")
         try:
-            kind_values: list[Any] = list(map(option_values.one_of(event_service_pb2.EventKind), kinds))
+            kind_values: list[Any] = list(
+                map(option_values.one_of(event_service_pb2.EventKind), kinds)
+            )
         except ValueError as error:
             raise option_values.option_error("kinds", error) from error
         request = event_service_pb2.WatchEventsRequest(

@@ -25,7 +25,8 @@ class Decision(msgspec.Struct, frozen=True):
 
     Attributes:
         approved: Whether the step was approved.
-        token_name: The name of the token that decided, or an empty string if authentication is disabled.
+        token_name: The name of the token that decided, or an empty string if authentication is
+            disabled.
         decided_at: When the decision was made.
     """
 
@@ -37,8 +38,8 @@ class Decision(msgspec.Struct, frozen=True):
 class Approval:
     """A step that is waiting for a decision, as returned by `Anvil.approvals`.
 
-    `inputs` and `next_steps` each cover up to 20 steps. They omit data that is larger than 64 KiB, cannot be decoded,
-    or is in a queue that the token cannot read.
+    `inputs` and `next_steps` each cover up to 20 steps. They omit data that is larger than 64 KiB,
+    cannot be decoded, or is in a queue that the token cannot read.
 
     Attributes:
         id: The step's job ID.
@@ -49,16 +50,23 @@ class Approval:
         started_at: When the step began to wait.
         expires_at: When the step times out, or None if it has no timeout.
         inputs: The results of the completed steps that it depends on, by name.
-        next_steps: The payloads of the steps that wait for it, by name. Their references are not resolved yet.
+        next_steps: The payloads of the steps that wait for it, by name. Their references are not
+            resolved yet.
     """
 
     def __init__(self, app: App, message: pb.Approval) -> None:
         self._app, self._message = app, message
         self.id, self.step = message.job_id, message.step
-        self.flow_id, self.flow_name, self.flow_labels = message.flow_id, message.flow_name, dict(message.flow_labels)
+        self.flow_id, self.flow_name, self.flow_labels = (
+            message.flow_id,
+            message.flow_name,
+            dict(message.flow_labels),
+        )
         self.started_at = proto_values.to_datetime(message.started_at_ms)
         self.expires_at = proto_values.to_datetime(message.expires_at_ms)
-        self.inputs = _decode(app, [step for step in message.inputs if step.state == JOB_STATE_COMPLETED])
+        self.inputs = _decode(
+            app, [step for step in message.inputs if step.state == JOB_STATE_COMPLETED]
+        )
         self.next_steps = _decode(app, list(message.next_steps))
 
     def __repr__(self) -> str:
@@ -68,7 +76,8 @@ class Approval:
         """Complete the step, with `value` as its result. Any value approves it, even False.
 
         Raises:
-            JobStateConflict: The step was rejected, has ended, or has been retried since it was listed.
+            JobStateConflict: The step was rejected, has ended, or has been retried since it was
+                listed.
             SignalExists: The step was approved with another value.
         """
         return await self._decide(approving(value))
@@ -82,7 +91,8 @@ class Approval:
         """Cancel the step. Unless it is optional, the steps that need it are skipped and the flow fails.
 
         Raises:
-            JobStateConflict: The step was approved, has ended, or has been retried since it was listed.
+            JobStateConflict: The step was approved, has ended, or has been retried since it was
+                listed.
         """
         return await self._decide(pb.DecideApprovalRequest(reject_reason=reason))
 
@@ -100,11 +110,15 @@ def approving(value: object) -> pb.DecideApprovalRequest:
     """Build the request for an approval. Later steps refer to its value, so it is always plain JSON."""
     data, content_type = _codec.encode(value)
     if content_type != _codec.JSON:
-        raise errors.PayloadInvalid("$", "the value of an approval must be JSON; encode the bytes as a string")
+        raise errors.PayloadInvalid(
+            "$", "the value of an approval must be JSON; encode the bytes as a string"
+        )
     return pb.DecideApprovalRequest(approve_json=data.decode())
 
 
-async def decide(client: Client, job_id: str, step: str, request: pb.DecideApprovalRequest) -> Decision:
+async def decide(
+    client: Client, job_id: str, step: str, request: pb.DecideApprovalRequest
+) -> Decision:
     """Send a decision, retrying on connection errors."""
     request.job_id, request.step = job_id, step
     await client.require(_NEEDED, CALL_S)
@@ -116,7 +130,10 @@ async def fetch(client: Client, app: App, queue: str, flow_id: str, limit: int) 
     if limit < 1:
         raise ValueError(f"limit: must be at least 1, got {limit}")
     await client.require(_NEEDED, CALL_S)
-    request, approvals = pb.ListApprovalsRequest(queue=queue, job_id=flow_id, include_data=True), list[Approval]()
+    request, approvals = (
+        pb.ListApprovalsRequest(queue=queue, job_id=flow_id, include_data=True),
+        list[Approval](),
+    )
     while True:
         request.page_size = min(limit - len(approvals), 100)
         page = await client.send(pb.ListApprovalsResponse, request, BULK_S)
@@ -128,7 +145,11 @@ async def fetch(client: Client, app: App, queue: str, flow_id: str, limit: int) 
 
 def read_decision(message: pb.Decision) -> Decision:
     """Convert a Decision message."""
-    return Decision(message.approved, message.token_name, datetime.fromtimestamp(message.decided_at_ms / 1_000, UTC))
+    return Decision(
+        message.approved,
+        message.token_name,
+        datetime.fromtimestamp(message.decided_at_ms / 1_000, UTC),
+    )
 
 
 def _decode(app: App, steps: list[pb.StepData]) -> dict[str, Any]:
@@ -136,6 +157,8 @@ def _decode(app: App, steps: list[pb.StepData]) -> dict[str, Any]:
     for step in steps:
         with contextlib.suppress(errors.PayloadInvalid):
             values |= (
-                {} if step.omitted else {step.step: _codec.decode(step.data, step.content_type, object, app.codec)}
+                {}
+                if step.omitted
+                else {step.step: _codec.decode(step.data, step.content_type, object, app.codec)}
             )
     return values

@@ -26,8 +26,8 @@ Progress = Callable[[int, int | None], object]
 class BulkResult(Generic[R]):
     """The results of a bulk add, in input order.
 
-    Indexing or iterating returns a `Handle` for each added job and raises the error of a rejected one. Check `errors`
-    first if some jobs may have been rejected.
+    Indexing or iterating returns a `Handle` for each added job and raises the error of a rejected
+    one. Check `errors` first if some jobs may have been rejected.
     """
 
     def __init__(self) -> None:
@@ -54,7 +54,9 @@ class BulkResult(Generic[R]):
     def errors(self) -> dict[int, errors.CallError]:
         """The errors of rejected jobs, by input index."""
         indexed = enumerate(self._outcomes)
-        return {index: outcome for index, outcome in indexed if isinstance(outcome, errors.CallError)}
+        return {
+            index: outcome for index, outcome in indexed if isinstance(outcome, errors.CallError)
+        }
 
     @property
     def ids(self) -> list[str]:
@@ -64,7 +66,10 @@ class BulkResult(Generic[R]):
     @property
     def existing(self) -> int:
         """The number of items that matched an existing job instead of adding a new one."""
-        return sum(not isinstance(outcome, (str, Exception)) and outcome.existing for outcome in self._outcomes)
+        return sum(
+            not isinstance(outcome, (str, Exception)) and outcome.existing
+            for outcome in self._outcomes
+        )
 
     def raise_for_errors(self) -> None:
         """Check that every job was accepted.
@@ -102,7 +107,9 @@ def steps(
         try:
             with enqueuing(middleware, "add_bulk", batch) as (call, prepared):
                 jobs = [spec.job for spec in prepared]
-                response = yield client.io.run(partial(_send, client, lane, jobs, timeout_s, atomic=atomic))
+                response = yield client.io.run(
+                    partial(_send, client, lane, jobs, timeout_s, atomic=atomic)
+                )
                 outcomes = read_outcomes(len(batch), response)
                 result._extend(batch, outcomes)  # noqa: SLF001
                 call.job_ids = _ids_of(outcomes) if middleware else ()
@@ -127,7 +134,9 @@ def batches(specs: Iterable[Spec[R]], *, atomic: bool) -> Iterator[list[Spec[R]]
         spec.require_single("add_bulk")
         if batch and (len(batch) == BATCH_JOBS or size + spec.size > BATCH_BYTES):
             if atomic:
-                raise ValueError(f"an atomic bulk add can contain at most {BATCH_JOBS} jobs and {BATCH_BYTES} bytes")
+                raise ValueError(
+                    f"an atomic bulk add can contain at most {BATCH_JOBS} jobs and {BATCH_BYTES} bytes"
+                )
             yield batch
             batch, size = [], 0
         batch.append(spec)
@@ -136,7 +145,9 @@ def batches(specs: Iterable[Spec[R]], *, atomic: bool) -> Iterator[list[Spec[R]]
         yield batch
 
 
-async def _send(client: Client, lane: Lane, jobs: list[EncodedJob], timeout_s: float, *, atomic: bool) -> BatchResponse:
+async def _send(
+    client: Client, lane: Lane, jobs: list[EncodedJob], timeout_s: float, *, atomic: bool
+) -> BatchResponse:
     await client.require(client.unconfirmed({job.spec for job in jobs}), timeout_s)
     return await client.lanes.send(lane, jobs, timeout_s, atomic=atomic)
 

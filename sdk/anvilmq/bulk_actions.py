@@ -21,7 +21,11 @@ from anvilmq_proto.v1.job_service_pb2 import (
     RedriveJobsRequest,
     RetryJobsRequest,
 )
-from anvilmq_proto.v1.queue_service_pb2 import CleanQueueRequest, DrainQueueRequest, ObliterateQueueRequest
+from anvilmq_proto.v1.queue_service_pb2 import (
+    CleanQueueRequest,
+    DrainQueueRequest,
+    ObliterateQueueRequest,
+)
 
 __all__ = ["ActionOptions", "ActionResult", "BulkActions", "FilterOptions"]
 
@@ -52,37 +56,53 @@ class BulkActions:
     _app: App
 
     async def retry_jobs(
-        self, *, reset_attempts: bool = False, skip_compensated: bool = False, **options: Unpack[FilterOptions]
+        self,
+        *,
+        reset_attempts: bool = False,
+        skip_compensated: bool = False,
+        **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Retry the matching jobs once each. `states` defaults to failed.
 
         Args:
             reset_attempts: Restore each job's full number of attempts instead of granting one more.
-            skip_compensated: Skip the jobs whose durable handlers ran steps after the failure, which may have undone
-                earlier steps. The result lists them in `compensated`.
+            skip_compensated: Skip the jobs whose durable handlers ran steps after the failure,
+                which may have undone earlier steps. The result lists them in `compensated`.
             **options: See `FilterOptions`.
         """
         return await self._run_action(
             RetryJobsRequest(
-                filter=job_filter(self.name, options), reset_attempts=reset_attempts, skip_compensated=skip_compensated
+                filter=job_filter(self.name, options),
+                reset_attempts=reset_attempts,
+                skip_compensated=skip_compensated,
             ),
             options,
         )
 
     def retry_jobs_sync(
-        self, *, reset_attempts: bool = False, skip_compensated: bool = False, **options: Unpack[FilterOptions]
+        self,
+        *,
+        reset_attempts: bool = False,
+        skip_compensated: bool = False,
+        **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Blocking version of `retry_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("retry_jobs")
         return self._run_action_sync(
             RetryJobsRequest(
-                filter=job_filter(self.name, options), reset_attempts=reset_attempts, skip_compensated=skip_compensated
+                filter=job_filter(self.name, options),
+                reset_attempts=reset_attempts,
+                skip_compensated=skip_compensated,
             ),
             options,
         )
 
     async def redrive_jobs(
-        self, *, failed_in: str = "", skip_compensated: bool = False, **options: Unpack[FilterOptions]
+        self,
+        *,
+        failed_in: str = "",
+        skip_compensated: bool = False,
+        **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Send the matching dead letters back to the queues in which they failed, with their original options.
 
@@ -90,26 +110,36 @@ class BulkActions:
 
         Args:
             failed_in: Send back only the jobs that failed in this queue.
-            skip_compensated: Keep the dead letters of the jobs that `retry_jobs` skips with this option. The result
-                lists those failed jobs in `compensated`.
+            skip_compensated: Keep the dead letters of the jobs that `retry_jobs` skips with this
+                option. The result lists those failed jobs in `compensated`.
             **options: See `FilterOptions`.
         """
         request = RedriveJobsRequest(
-            filter=job_filter(self.name, options), failed_in=failed_in, skip_compensated=skip_compensated
+            filter=job_filter(self.name, options),
+            failed_in=failed_in,
+            skip_compensated=skip_compensated,
         )
         return await self._run_action(request, options)
 
     def redrive_jobs_sync(
-        self, *, failed_in: str = "", skip_compensated: bool = False, **options: Unpack[FilterOptions]
+        self,
+        *,
+        failed_in: str = "",
+        skip_compensated: bool = False,
+        **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Blocking version of `redrive_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("redrive_jobs")
         request = RedriveJobsRequest(
-            filter=job_filter(self.name, options), failed_in=failed_in, skip_compensated=skip_compensated
+            filter=job_filter(self.name, options),
+            failed_in=failed_in,
+            skip_compensated=skip_compensated,
         )
         return self._run_action_sync(request, options)
 
-    async def promote_jobs(self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+    async def promote_jobs(
+        self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]
+    ) -> ActionResult:
         """Make the matching delayed jobs due now. `states` is ignored.
 
         Args:
@@ -117,14 +147,22 @@ class BulkActions:
             **options: See `FilterOptions`.
         """
         return await self._run_action(
-            PromoteJobsRequest(filter=job_filter(self.name, options), include_sleeping=include_sleeping), options
+            PromoteJobsRequest(
+                filter=job_filter(self.name, options), include_sleeping=include_sleeping
+            ),
+            options,
         )
 
-    def promote_jobs_sync(self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+    def promote_jobs_sync(
+        self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]
+    ) -> ActionResult:
         """Blocking version of `promote_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("promote_jobs")
         return self._run_action_sync(
-            PromoteJobsRequest(filter=job_filter(self.name, options), include_sleeping=include_sleeping), options
+            PromoteJobsRequest(
+                filter=job_filter(self.name, options), include_sleeping=include_sleeping
+            ),
+            options,
         )
 
     async def cancel_jobs(
@@ -138,7 +176,8 @@ class BulkActions:
             **options: See `FilterOptions`.
         """
         return await self._run_action(
-            CancelJobsRequest(filter=job_filter(self.name, options), reason=reason, force=force), options
+            CancelJobsRequest(filter=job_filter(self.name, options), reason=reason, force=force),
+            options,
         )
 
     def cancel_jobs_sync(
@@ -147,24 +186,35 @@ class BulkActions:
         """Blocking version of `cancel_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("cancel_jobs")
         return self._run_action_sync(
-            CancelJobsRequest(filter=job_filter(self.name, options), reason=reason, force=force), options
+            CancelJobsRequest(filter=job_filter(self.name, options), reason=reason, force=force),
+            options,
         )
 
-    async def delete_jobs(self, *, force: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+    async def delete_jobs(
+        self, *, force: bool = False, **options: Unpack[FilterOptions]
+    ) -> ActionResult:
         """Delete the matching jobs and their descendants. `states` is required.
 
         Args:
             force: Also delete active jobs, and interrupt their handlers.
             **options: See `FilterOptions`.
         """
-        return await self._run_action(DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options)
+        return await self._run_action(
+            DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options
+        )
 
-    def delete_jobs_sync(self, *, force: bool = False, **options: Unpack[FilterOptions]) -> ActionResult:
+    def delete_jobs_sync(
+        self, *, force: bool = False, **options: Unpack[FilterOptions]
+    ) -> ActionResult:
         """Blocking version of `delete_jobs`, for code that is not running in an event loop."""
         forbid_on_loop("delete_jobs")
-        return self._run_action_sync(DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options)
+        return self._run_action_sync(
+            DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options
+        )
 
-    async def drain(self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+    async def drain(
+        self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]
+    ) -> ActionResult:
         """Delete the waiting jobs that have never started.
 
         Args:
@@ -174,12 +224,18 @@ class BulkActions:
         Raises:
             QueueNotFound: The queue does not exist.
         """
-        return await self._run_action(DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options)
+        return await self._run_action(
+            DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options
+        )
 
-    def drain_sync(self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+    def drain_sync(
+        self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]
+    ) -> ActionResult:
         """Blocking version of `drain`, for code that is not running in an event loop."""
         forbid_on_loop("drain")
-        return self._run_action_sync(DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options)
+        return self._run_action_sync(
+            DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options
+        )
 
     async def clean(
         self, *, states: Sequence[State], older_than: Duration, **options: Unpack[ActionOptions]
@@ -188,7 +244,8 @@ class BulkActions:
 
         Args:
             states: The states to delete. "active" is not allowed.
-            older_than: Minimum age, such as "7d". The age of a finished job is measured from when it finished.
+            older_than: Minimum age, such as "7d". The age of a finished job is measured from when
+                it finished.
             **options: See `ActionOptions`.
 
         Raises:
@@ -203,7 +260,9 @@ class BulkActions:
         forbid_on_loop("clean")
         return self._run_action_sync(_clean_request(self.name, states, older_than), options)
 
-    async def obliterate(self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+    async def obliterate(
+        self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]
+    ) -> ActionResult:
         """Delete the queue with its jobs, receipts, deduplication IDs, groups and settings. Schedulers are kept.
 
         Args:
@@ -217,12 +276,18 @@ class BulkActions:
             FailedPrecondition: A job is active and `force` is not set.
             OwnedByCrd: A Kubernetes resource manages the queue.
         """
-        return await self._run_action(ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options)
+        return await self._run_action(
+            ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options
+        )
 
-    def obliterate_sync(self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]) -> ActionResult:
+    def obliterate_sync(
+        self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]
+    ) -> ActionResult:
         """Blocking version of `obliterate`, for code that is not running in an event loop."""
         forbid_on_loop("obliterate")
-        return self._run_action_sync(ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options)
+        return self._run_action_sync(
+            ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options
+        )
 
     async def _run_action(self, request: Request, options: ActionOptions) -> ActionResult:
         for reply in _calls(self._app.client, request, options):
@@ -235,7 +300,9 @@ class BulkActions:
         return result
 
 
-def _calls(client: Client, request: Request, options: ActionOptions) -> Iterator[Reply[ActionResult]]:
+def _calls(
+    client: Client, request: Request, options: ActionOptions
+) -> Iterator[Reply[ActionResult]]:
     """Yield each call for the caller to wait on, so that `on_progress` runs in the caller's thread."""
     check_options(options, FilterOptions if isinstance(request, FilterRequest) else ActionOptions)
     pages = ActionPages(request, dry_run=options.get("dry_run", False))
@@ -252,5 +319,7 @@ async def _send(client: Client, pages: ActionPages) -> ActionResult:
 
 def _clean_request(queue: str, states: Sequence[State], older_than: Duration) -> CleanQueueRequest:
     return CleanQueueRequest(
-        queue=queue, states=job_filter(queue, {"states": states}).states, older_than_ms=durations.parse_ms(older_than)
+        queue=queue,
+        states=job_filter(queue, {"states": states}).states,
+        older_than_ms=durations.parse_ms(older_than),
     )

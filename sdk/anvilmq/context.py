@@ -104,7 +104,8 @@ class Job(DurableCalls):
     def attempt(self) -> int:
         """The attempt number, starting at 1. Expired leases and releases do not increase it.
 
-        Inside a step, it also counts the step's failed tries. In a strict handler, the whole run counts them.
+        Inside a step, it also counts the step's failed tries. In a strict handler, the whole run
+        counts them.
         """
         step, number = IN_STEP.get(), self._attempt.delivery.attempt
         if step is not None and step.attempt is self._attempt:
@@ -121,9 +122,14 @@ class Job(DurableCalls):
     def is_last(self) -> bool:
         """Whether this is the last attempt or, inside a step, the step's last try.
 
-        It is also true while the handler is handling the final failure of a step or call, which would end the job.
+        It is also true while the handler is handling the final failure of a step or call, which
+        would end the job.
         """
-        if (step := IN_STEP.get()) is not None and step.attempt is self._attempt and self._run.saves_outcomes:
+        if (
+            (step := IN_STEP.get()) is not None
+            and step.attempt is self._attempt
+            and self._run.saves_outcomes
+        ):
             return bool(step.number >= step.max_tries)
         return (
             self._run.is_last
@@ -191,7 +197,12 @@ class Job(DurableCalls):
         """The failure that this job follows up, if a queue's dead-letter settings added it."""
         if "anvilmq-failed-id" not in self.headers:
             return None
-        return Failure(*(self.headers.get(f"anvilmq-failed-{field}", "") for field in Failure.__struct_fields__))
+        return Failure(
+            *(
+                self.headers.get(f"anvilmq-failed-{field}", "")
+                for field in Failure.__struct_fields__
+            )
+        )
 
     @property
     def created_at(self) -> datetime:
@@ -222,8 +233,8 @@ class Job(DurableCalls):
     def progress(self, value: object) -> None:
         """Report the job's progress.
 
-        The broker keeps the latest value and passes it to the next attempt as `last_progress`. The call has no effect
-        if the lease has been lost.
+        The broker keeps the latest value and passes it to the next attempt as `last_progress`. The
+        call has no effect if the lease has been lost.
 
         Args:
             value: Any JSON-serializable value.
@@ -234,14 +245,17 @@ class Job(DurableCalls):
         """
         encoded = msgspec.json.encode(value)
         if len(encoded) > MAX_PROGRESS_BYTES:
-            raise ValueError(f"progress must be at most {MAX_PROGRESS_BYTES} bytes of JSON, got {len(encoded)}")
+            raise ValueError(
+                f"progress must be at most {MAX_PROGRESS_BYTES} bytes of JSON, got {len(encoded)}"
+            )
         self._attempt.reports.report_progress(self._attempt, encoded.decode())
 
     def set_blocked(self, reason: str, message: str = "") -> None:
         """Report that the job is waiting for something that may need attention.
 
-        `anvilmq job why`, `anvilmq doctor`, the dashboard and the job's scheduler show the report until `clear_blocked`
-        is called or the attempt ends. It does not affect how the job runs. Brokers before version 0.3 ignore it.
+        `anvilmq job why`, `anvilmq doctor`, the dashboard and the job's scheduler show the report
+        until `clear_blocked` is called or the attempt ends. It does not affect how the job runs.
+        Brokers before version 0.3 ignore it.
 
         Args:
             reason: A short code, such as "LockHeld", which is truncated to 64 bytes.
@@ -250,7 +264,9 @@ class Job(DurableCalls):
         Raises:
             ValueError: The reason is empty.
         """
-        reason = option_values.storable_text("".join(filter(str.isprintable, reason)), MAX_REASON_BYTES)
+        reason = option_values.storable_text(
+            "".join(filter(str.isprintable, reason)), MAX_REASON_BYTES
+        )
         if not reason:
             raise ValueError("reason must not be empty. Use clear_blocked() to withdraw a report.")
         message = option_values.storable_text(message, MAX_MESSAGE_BYTES)
@@ -268,8 +284,12 @@ class Job(DurableCalls):
             level: The log level, which is truncated to 16 bytes.
         """
         # The broker would drop the whole batch of lines if one of them were invalid.
-        level = option_values.storable_text("".join(filter(str.isprintable, level)), MAX_LEVEL_BYTES)
-        self._attempt.reports.append_log(self._attempt, level, option_values.storable_text(str(line), MAX_LINE_BYTES))
+        level = option_values.storable_text(
+            "".join(filter(str.isprintable, level)), MAX_LEVEL_BYTES
+        )
+        self._attempt.reports.append_log(
+            self._attempt, level, option_values.storable_text(str(line), MAX_LINE_BYTES)
+        )
 
     @property
     def cancelled(self) -> bool:
@@ -280,7 +300,8 @@ class Job(DurableCalls):
     def cause(self) -> Cause | None:
         """The reason why the handler should stop, or None.
 
-        The value is "cancel_requested", "shutdown", "lease_lost", "attempt_timeout", "child_failed" or "removed".
+        The value is "cancel_requested", "shutdown", "lease_lost", "attempt_timeout", "child_failed"
+        or "removed".
         """
         return self._attempt.cause
 
@@ -298,8 +319,8 @@ class Job(DurableCalls):
     def kill_after(self, timeout: Duration) -> None:
         """Have the worker kill this handler's process if the attempt is still running after the timeout.
 
-        Unlike `attempt_timeout`, the handler chooses this limit, and gets no time to clean up. The attempt fails with a
-        `HandlerCrashed` error whose `__cause__` is a `TimeoutError`.
+        Unlike `attempt_timeout`, the handler chooses this limit, and gets no time to clean up. The
+        attempt fails with a `HandlerCrashed` error whose `__cause__` is a `TimeoutError`.
 
         Args:
             timeout: The time from now. It replaces the timeout of an earlier call.
@@ -308,7 +329,9 @@ class Job(DurableCalls):
             RuntimeError: The handler does not run with process isolation.
         """
         if (request_kill := getattr(self._attempt.reports, "kill_after", None)) is None:
-            raise RuntimeError('kill_after needs a child process. Define the job with isolation="process".')
+            raise RuntimeError(
+                'kill_after needs a child process. Define the job with isolation="process".'
+            )
         request_kill(self._attempt, durations.parse_s(timeout))
 
     @property
@@ -347,9 +370,9 @@ class Job(DurableCalls):
     async def add_children(self, children: Mapping[str, Spec[Any]]) -> dict[str, str]:
         """Add children to this job.
 
-        Raise `AwaitChildren` afterwards to wait for them. If the handler returns while children are unfinished, the job
-        fails permanently. Repeating the call with the same keys adds nothing, so it is safe when the handler runs
-        again.
+        Raise `AwaitChildren` afterwards to wait for them. If the handler returns while children are
+        unfinished, the job fails permanently. Repeating the call with the same keys adds nothing,
+        so it is safe when the handler runs again.
 
         Args:
             children: The jobs or subtrees to add, by key.
@@ -387,7 +410,9 @@ class Job(DurableCalls):
     def _update_payload(self, payload: object) -> Reply[None]:
         app = self._attempt.definition.app
         request = UpdateJobRequest(job_id=self.id, lease_token=self._attempt.token)
-        request.data, request.content_type = self._attempt.definition.payload_encoder.encode(payload, app.codec)
+        request.data, request.content_type = self._attempt.definition.payload_encoder.encode(
+            payload, app.codec
+        )
         client = app.client
 
         async def send() -> None:
@@ -400,7 +425,9 @@ class Job(DurableCalls):
         client = app.client
 
         async def fetch() -> dict[str, Child[Any]]:
-            return flows.read_children(await flow_calls.get_children(client, job_id), value_type, app.codec)
+            return flows.read_children(
+                await flow_calls.get_children(client, job_id), value_type, app.codec
+            )
 
         return client.io.run(fetch)
 
@@ -421,14 +448,16 @@ class Job(DurableCalls):
         """Create a job for calling a handler directly in a test, such as `Job.stub(attempt=2)`.
 
         Args:
-            **fields: Values for `id`, `last_progress`, `cause` or any field of the `Delivery` message, such as `queue`,
-                `attempt` and `labels`. `children` maps each child's key to its result, or to the exception that it
-                failed with. It also supplies the outcomes of `call`. `signals` maps each signal's name to its value, and
-                `messages` maps each message name to a list of values.
+            **fields: Values for `id`, `last_progress`, `cause` or any field of the `Delivery`
+                message, such as `queue`, `attempt` and `labels`. `children` maps each child's key
+                to its result, or to the exception that it failed with. It also supplies the
+                outcomes of `call`. `signals` maps each signal's name to its value, and `messages`
+                maps each message name to a list of values.
 
         Returns:
-            A job that records progress, log lines and step results. Read them with `anvilmq.testing.reports`. Its
-            sleeps end immediately, its other waits time out, and its steps are not retried.
+            A job that records progress, log lines and step results. Read them with
+            `anvilmq.testing.reports`. Its sleeps end immediately, its other waits time out, and its
+            steps are not retried.
         """
         return cls(stub_attempt(**fields))
 

@@ -1,7 +1,8 @@
 """Exceptions raised by the SDK.
 
-All of them derive from `AnvilError`. A failed RPC raises a `CallError`, which has one subclass per gRPC status code.
-Common reasons have a more specific subclass. For example, `JobNotFound` derives from `NotFound`.
+All of them derive from `AnvilError`. A failed RPC raises a `CallError`, which has one subclass per
+gRPC status code. Common reasons have a more specific subclass. For example, `JobNotFound` derives
+from `NotFound`.
 
 Identify an error by its class or its `reason`. Messages can change between releases.
 
@@ -36,7 +37,8 @@ class AnvilError(Exception):
         return str(self.args[0])
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # The default implementation passes only `args` to the constructor, and some subclasses require more.
+        # The default implementation passes only `args` to the constructor, and some subclasses
+        # require more.
         return _remade, (type(self), *self.args), vars(self)
 
 
@@ -177,7 +179,9 @@ class Unavailable(CallError):
         retry_after: timedelta | None = None,
         outcome: Outcome = "unknown",
     ) -> None:
-        super().__init__(message, reason=reason, metadata=metadata, fields=fields, retry_after=retry_after)
+        super().__init__(
+            message, reason=reason, metadata=metadata, fields=fields, retry_after=retry_after
+        )
         self.outcome: Outcome = outcome
 
 
@@ -469,7 +473,8 @@ class JobFailed(JobEnded):
     """The job failed and will not be retried.
 
     Attributes:
-        error_type: The exception type of the last failed attempt, or an empty string if there was none.
+        error_type: The exception type of the last failed attempt, or an empty string if there was
+            none.
         error_message: That exception's message.
         error_stack: That exception's traceback.
     """
@@ -533,8 +538,9 @@ class PayloadInvalid(AnvilError):
 class BulkStopped(AnvilError):
     """A bulk add stopped because an entire batch failed.
 
-    Jobs from index `len(done)` onward were not added, with one exception. If `error` is `Unavailable` with the outcome
-    "unknown", the failed batch of up to 1,000 jobs may have been added.
+    Jobs from index `len(done)` onward were not added, with one exception. If `error` is
+    `Unavailable` with the outcome "unknown", the failed batch of up to 1,000 jobs may have been
+    added.
 
     Attributes:
         error: The error that stopped the bulk add.
@@ -572,8 +578,12 @@ class UsedAfterFork(AnvilError):
 
 
 _BY_CODE: Final = {cls.code: cls for cls in CallError.__subclasses__()}
-_BY_REASON: Final = {cls.reason: cls for base in _BY_CODE.values() for cls in base.__subclasses__() if cls.reason}
-_MESSAGE_OVERRIDES: Final = {"TOKEN_MISSING": "the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"}
+_BY_REASON: Final = {
+    cls.reason: cls for base in _BY_CODE.values() for cls in base.__subclasses__() if cls.reason
+}
+_MESSAGE_OVERRIDES: Final = {
+    "TOKEN_MISSING": "the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"
+}
 """Replacements for broker messages that are written for users of the raw gRPC API."""
 
 
@@ -602,13 +612,20 @@ def from_status(status: Status) -> CallError:
     info = error_details_pb2.ErrorInfo()
     bad_request = error_details_pb2.BadRequest()
     retry = error_details_pb2.RetryInfo()
-    present = {type(known) for known in (info, bad_request, retry) for detail in status.details if detail.Unpack(known)}
+    present = {
+        type(known)
+        for known in (info, bad_request, retry)
+        for detail in status.details
+        if detail.Unpack(known)
+    }
     return from_code(
         status.code,
         status.message,
         reason=info.reason,
         metadata=dict(info.metadata),
-        fields={violation.field: violation.description for violation in bad_request.field_violations},
+        fields={
+            violation.field: violation.description for violation in bad_request.field_violations
+        },
         retry_after=retry.retry_delay.ToTimedelta() if type(retry) in present else None,
     )
 

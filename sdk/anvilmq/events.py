@@ -30,8 +30,8 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
     """A committed change. Attributes that do not apply to its kind are empty, 0 or None.
 
     Attributes:
-        kind: What happened, such as "added", "completed" or "queue_paused". The kind "gap" means that events were
-            missed because the broker no longer stores them.
+        kind: What happened, such as "added", "completed" or "queue_paused". The kind "gap" means
+            that events were missed because the broker no longer stores them.
         cursor: Pass this to `Anvil.events` to resume after this event.
         at: When the change was committed.
         state: The job's state after the change.
@@ -39,8 +39,8 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
         due_at: When a delayed or retrying job can start.
         matched_by: How a "duplicate" add matched the existing job.
         progress: The value of a "progress" event, if `include_payload` is set.
-        result: The return value of a "completed" job, if `include_payload` is set and the job is still stored. A
-            result that the app cannot decode is returned as bytes.
+        result: The return value of a "completed" job, if `include_payload` is set and the job is
+            still stored. A result that the app cannot decode is returned as bytes.
         result_unavailable: Whether `result` is None only because it is no longer stored.
     """
 
@@ -72,8 +72,9 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
 class EventStream:
     """An iterator of events that resumes after lost connections and broker restarts. Create one with `Anvil.events`.
 
-    Use `async with` and `async for` in an event loop, or `with` and `for` elsewhere. Entering the block waits until the
-    watch has started. A stream supports one reader at a time, and cancelling a read loses no events.
+    Use `async with` and `async for` in an event loop, or `with` and `for` elsewhere. Entering the
+    block waits until the watch has started. A stream supports one reader at a time, and cancelling
+    a read loses no events.
 
     Attributes:
         cursor: The position after the last event that the iterator returned or filtered out.
@@ -142,7 +143,9 @@ class EventStream:
         try:
             forbid_on_loop("events")
         except RuntimeError:
-            raise RuntimeError("this would block the running event loop. Use `async with` and `async for`.") from None
+            raise RuntimeError(
+                "this would block the running event loop. Use `async with` and `async for`."
+            ) from None
         self._accept(self._client.run(self._receive).result())
 
     async def _receive(self, client: Client) -> pb.WatchEventsResponse | None:
@@ -155,9 +158,12 @@ class EventStream:
                 self._request,
                 client.clock,
                 start_timeout_s=CALL_S,
-                on_disconnect=lambda error: _log.warning("lost the event stream, reconnecting: %s", error),
+                on_disconnect=lambda error: _log.warning(
+                    "lost the event stream, reconnecting: %s", error
+                ),
             )
-        # Keep the pending read until `_accept` consumes its response, so that cancelling a caller loses no events.
+        # Keep the pending read until `_accept` consumes its response, so that cancelling a caller
+        # loses no events.
         reading = self._reading = self._reading or asyncio.ensure_future(anext(self._responses))
         await asyncio.wait([reading])
         return None if reading.cancelled() and self._closed else reading.result()
@@ -218,5 +224,6 @@ def _read_result(event: pb.Event, codec: _codec.Codec | None) -> Any:
     try:
         return _codec.decode(event.result, event.result_content_type, cast("type[Any]", Any), codec)
     except errors.PayloadInvalid:
-        # The job may belong to another app with a different encoding, so a decoding error must not end the stream.
+        # The job may belong to another app with a different encoding, so a decoding error must not
+        # end the stream.
         return event.result

@@ -68,8 +68,8 @@ class FlowTree(msgspec.Struct, frozen=True):
 
     Attributes:
         root: The root job.
-        counts: The number of jobs per state in the entire flow, even if the tree was truncated. States without jobs are
-            omitted.
+        counts: The number of jobs per state in the entire flow, even if the tree was truncated.
+            States without jobs are omitted.
     """
 
     root: Node
@@ -80,7 +80,8 @@ class PlannedStep(msgspec.Struct, frozen=True):
     """A step that a retry would run, if its dependencies and its condition let it.
 
     Attributes:
-        path: The step's path, such as "load" or "each.2". It is the job's name for the root of a tree.
+        path: The step's path, such as "load" or "each.2". It is the job's name for the root of a
+            tree.
         id: The job ID.
         state: The state before the retry. "completed" means that finished work would be repeated.
     """
@@ -114,10 +115,12 @@ class FlowHandle(Generic[R]):
         """Wait for the root job to finish and return its result.
 
         Args:
-            timeout: Maximum time to wait, or None for no limit. The flow keeps running after a timeout.
+            timeout: Maximum time to wait, or None for no limit. The flow keeps running after a
+                timeout.
 
         Raises:
-            JobFailed: The root failed. If a child caused the failure, `finish_reason` is "child_failed".
+            JobFailed: The root failed. If a child caused the failure, `finish_reason` is
+                "child_failed".
             JobCancelled: The root was cancelled.
             WaitTimeout: The flow did not finish in time.
             PayloadInvalid: The result does not match the declared type.
@@ -168,11 +171,15 @@ class FlowHandle(Generic[R]):
     def approve_sync(self, step: str, value: object = True) -> Decision:
         """Blocking version of `approve`, for code that is not running in an event loop."""
         forbid_on_loop("approve")
-        return self._client.run(approvals.decide, self.id, step, approvals.approving(value)).result()
+        return self._client.run(
+            approvals.decide, self.id, step, approvals.approving(value)
+        ).result()
 
     async def reject(self, step: str, reason: str = "") -> Decision:
         """Reject a signal step by name, even before it starts. See `Approval.reject`."""
-        return await self._client.run(approvals.decide, self.id, step, pb.DecideApprovalRequest(reject_reason=reason))
+        return await self._client.run(
+            approvals.decide, self.id, step, pb.DecideApprovalRequest(reject_reason=reason)
+        )
 
     def reject_sync(self, step: str, reason: str = "") -> Decision:
         """Blocking version of `reject`, for code that is not running in an event loop."""
@@ -196,7 +203,9 @@ class FlowHandle(Generic[R]):
     def tree_sync(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
         """Blocking version of `tree`, for code that is not running in an event loop."""
         forbid_on_loop("tree")
-        return read_tree(self._client.run(flow_calls.get_tree, self.id, depth, max_children).result())
+        return read_tree(
+            self._client.run(flow_calls.get_tree, self.id, depth, max_children).result()
+        )
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> int:
         """Cancel every unfinished job in the flow, without applying `on_failure` policies.
@@ -206,7 +215,8 @@ class FlowHandle(Generic[R]):
             force: Skip or stop clean-up steps and the compensation of durable handlers.
 
         Returns:
-            The number of jobs cancelled or asked to stop. It can be too low if the request had to be retried.
+            The number of jobs cancelled or asked to stop. It can be too low if the request had to
+            be retried.
 
         Raises:
             FlowNotFound: The flow does not exist.
@@ -218,16 +228,20 @@ class FlowHandle(Generic[R]):
         forbid_on_loop("cancel")
         return self._client.run(flow_calls.cancel, self.id, reason, force).result()
 
-    async def retry(self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...) -> int:
+    async def retry(
+        self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...
+    ) -> int:
         """Retry every failed or cancelled job in the flow, children first.
 
-        In a graph, this resets the failed steps and every step after them. Other steps keep their results.
+        In a graph, this resets the failed steps and every step after them. Other steps keep their
+        results.
 
         Args:
             reset_attempts: Restore each job's full number of attempts instead of granting one more.
-            done: A failed step or item to record as completed without running it, such as "load" or "each.2", or a
-                list of them. If they are all done already, nothing is retried.
-            result: The result of a single step. If it is omitted, a step that refers to the result fails.
+            done: A failed step or item to record as completed without running it, such as "load" or
+                "each.2", or a list of them. If they are all done already, nothing is retried.
+            result: The result of a single step. If it is omitted, a step that refers to the result
+                fails.
 
         Returns:
             The number of jobs retried.
@@ -238,12 +252,16 @@ class FlowHandle(Generic[R]):
         """
         return await self._client.run(flow_calls.retry, self.id, reset_attempts, done, result)
 
-    def retry_sync(self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...) -> int:
+    def retry_sync(
+        self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...
+    ) -> int:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
         return self._client.run(flow_calls.retry, self.id, reset_attempts, done, result).result()
 
-    async def plan_retry(self, *, done: str | Sequence[str] = "", result: object = ...) -> list[PlannedStep]:
+    async def plan_retry(
+        self, *, done: str | Sequence[str] = "", result: object = ...
+    ) -> list[PlannedStep]:
         """Return the steps that `retry` would run with these arguments, and change nothing.
 
         Raises:
@@ -253,7 +271,9 @@ class FlowHandle(Generic[R]):
         """
         return _read_plan(await self._client.run(flow_calls.plan_retry, self.id, done, result))
 
-    def plan_retry_sync(self, *, done: str | Sequence[str] = "", result: object = ...) -> list[PlannedStep]:
+    def plan_retry_sync(
+        self, *, done: str | Sequence[str] = "", result: object = ...
+    ) -> list[PlannedStep]:
         """Blocking version of `plan_retry`, for code that is not running in an event loop."""
         forbid_on_loop("plan_retry")
         return _read_plan(self._client.run(flow_calls.plan_retry, self.id, done, result).result())
@@ -271,8 +291,8 @@ class Merged(msgspec.Struct, frozen=True):
         target: A handle to the parent job.
         state: The parent's state after the merge.
         children: Handles to the children, by key.
-        existing: Whether all of the children already existed. This is also true if a response was lost and the request
-            was retried.
+        existing: Whether all of the children already existed. This is also true if a response was
+            lost and the request was retried.
     """
 
     flow_id: str
@@ -292,7 +312,8 @@ class Child(msgspec.Struct, Generic[R], frozen=True):
         name: The job name.
         state: The child's state.
         value: The result if the child completed, otherwise None.
-        error: A `JobFailed` or `JobCancelled` if the child finished without a result, otherwise None.
+        error: A `JobFailed` or `JobCancelled` if the child finished without a result, otherwise
+            None.
     """
 
     key: str
@@ -324,7 +345,9 @@ def read_tree(response: pb.GetFlowResponse) -> FlowTree:
     return FlowTree(root=_node(response.root), counts=counts)
 
 
-def read_children(children: Iterable[pb.ChildValue], type_: Any, codec: _codec.Codec | None) -> dict[str, Child[Any]]:
+def read_children(
+    children: Iterable[pb.ChildValue], type_: Any, codec: _codec.Codec | None
+) -> dict[str, Child[Any]]:
     """Decode children and index them by key."""
     return {child.key: _child(child, type_, codec) for child in children}
 
@@ -337,7 +360,9 @@ def _read_plan(plan: pb.PlanRetryResponse) -> list[PlannedStep]:
             "use Admin.plan_retry to read the first ones, or call retry without a plan"
         )
     steps = retry_plans.steps_to_run(plan)
-    return [PlannedStep(retry_plans.name_of(step), step.job_id, state_of(step.state)) for step in steps]
+    return [
+        PlannedStep(retry_plans.name_of(step), step.job_id, state_of(step.state)) for step in steps
+    ]
 
 
 def _node(tree: pb.FlowTree) -> Node:
@@ -351,7 +376,9 @@ def _node(tree: pb.FlowTree) -> Node:
         state=state_of(job.state),
         on_failure=cast("OnFailure", proto_values.enum_name(types_pb2.ChildFailurePolicy, policy)),
         attempt=job.attempt,
-        finish_reason=proto_values.enum_name(types_pb2.FinishReason, job.finish_reason) if job.finish_reason else "",
+        finish_reason=proto_values.enum_name(types_pb2.FinishReason, job.finish_reason)
+        if job.finish_reason
+        else "",
         finish_message=job.finish_message,
         pending_children=job.pending_children,
         child_count=job.child_count,
@@ -366,7 +393,9 @@ def _child(child: pb.ChildValue, type_: Any, codec: _codec.Codec | None) -> Chil
         try:
             value = _codec.decode(child.value, child.value_content_type, type_, codec)
         except errors.PayloadInvalid as problem:
-            raise errors.PayloadInvalid(problem.path, f"value of child {child.key!r}: {problem.message}") from problem
+            raise errors.PayloadInvalid(
+                problem.path, f"value of child {child.key!r}: {problem.message}"
+            ) from problem
     elif child.finish_reason:
         error = flow_calls.child_error(child)
     return Child(

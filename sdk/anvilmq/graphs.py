@@ -13,7 +13,8 @@ Attributes:
     run_date: In a template or a scheduled flow, the date of the run in the schedule's time zone.
     flow_state: In a clean-up step, "completed", "failed" or "cancelled".
     flow_error: In a clean-up step, a sentence that explains why the flow did not complete, or None.
-    flow_errors: In a clean-up step, a list with the `step` and the `error` of each step that failed the flow.
+    flow_errors: In a clean-up step, a list with the `step` and the `error` of each step that failed
+        the flow.
 """
 
 from __future__ import annotations
@@ -37,7 +38,11 @@ from anvilmq.options import SpecOptions
 from anvilmq_proto.v1 import types_pb2
 
 RunIf = Literal["succeeded", "failed", "finished"]
-_RUN_IF: Final = {"succeeded": None, "failed": types_pb2.RUN_IF_FAILED, "finished": types_pb2.RUN_IF_FINISHED}
+_RUN_IF: Final = {
+    "succeeded": None,
+    "failed": types_pb2.RUN_IF_FAILED,
+    "finished": types_pb2.RUN_IF_FINISHED,
+}
 
 item: Final = Reference("item")
 run_id: Final = Reference("run.id")
@@ -55,7 +60,9 @@ def param(name: str) -> Reference:
         name: The parameter's name.
     """
     if not name.isidentifier():
-        raise ValueError(f"a parameter name must consist of letters, digits and underscores, got {name!r}")
+        raise ValueError(
+            f"a parameter name must consist of letters, digits and underscores, got {name!r}"
+        )
     return Reference(f"params.{name}")
 
 
@@ -116,7 +123,10 @@ class Template:
         return f"<template {self.name}>"
 
     def _put(self, node: types_pb2.FlowNode, specs: Sequence[Spec[Any]]) -> None:
-        node.template.name, node.template.parameters_json = self.name, _codec.encode(self.params)[0].decode()
+        node.template.name, node.template.parameters_json = (
+            self.name,
+            _codec.encode(self.params)[0].decode(),
+        )
 
 
 class AnyOf:
@@ -130,12 +140,15 @@ class StepConditions(TypedDict, total=False):
     """Options that decide whether and when a step runs.
 
     Attributes:
-        depends_on: The steps that must finish first, in addition to those whose results the step uses.
-        run_if: "succeeded" (the default) runs the step if no dependency failed, "failed" runs it if at least one did,
-            and "finished" runs it in both cases.
-        when: Skip the step unless this condition is met, such as `check.result["ok"].is_in(True)`. The conditions in a
-            list must all be met, and are checked in order. With `AnyOf(first, second)`, one is enough.
-        optional: Keep a failure of this step from failing the flow and from skipping its dependents.
+        depends_on: The steps that must finish first, in addition to those whose results the step
+            uses.
+        run_if: "succeeded" (the default) runs the step if no dependency failed, "failed" runs it if
+            at least one did, and "finished" runs it in both cases.
+        when: Skip the step unless this condition is met, such as `check.result["ok"].is_in(True)`.
+            The conditions in a list must all be met, and are checked in order. With
+            `AnyOf(first, second)`, one is enough.
+        optional: Keep a failure of this step from failing the flow and from skipping its
+            dependents.
     """
 
     depends_on: Sequence[Step | str]
@@ -148,10 +161,12 @@ class StepOptions(StepConditions, SpecOptions, total=False):
     """Options of a step that runs a job. They include those of `StepConditions` and `SpecOptions`.
 
     Attributes:
-        for_each: Run the job once per item of this list or reference. The step's result is the list of their results.
+        for_each: Run the job once per item of this list or reference. The step's result is the list
+            of their results.
         parallelism: Maximum number of items to run at a time. By default, there is no limit.
-        max_failures: How many items can fail without failing the step, whose result then omits them. One more failure
-            skips the items that have not started. By default, every item runs and any failure fails the step.
+        max_failures: How many items can fail without failing the step, whose result then omits
+            them. One more failure skips the items that have not started. By default, every item
+            runs and any failure fails the step.
     """
 
     for_each: Reference | Sequence[Any]
@@ -162,15 +177,16 @@ class StepOptions(StepConditions, SpecOptions, total=False):
 class Graph:
     """A flow of steps. Pass it to `Anvil.add_flow`, `Anvil.schedule` or `Anvil.store_template`.
 
-    The flow's result is a dictionary with the result of each completed step that no completed step depends on, unless
-    you call `set_result`.
+    The flow's result is a dictionary with the result of each completed step that no completed step
+    depends on, unless you call `set_result`.
 
     Args:
         name: The job name under which the flow is listed.
         idempotency_key: Adding the same graph again with this key returns the existing flow.
         match_key_only: Return the flow that has this key even if its steps differ.
         labels: Labels for the flow's root job.
-        timeout: Cancel the steps and fail the flow if they have not finished within this time. Clean-up still runs.
+        timeout: Cancel the steps and fail the flow if they have not finished within this time.
+            Clean-up still runs.
         finally_timeout: The time limit of the clean-up steps. Defaults to one hour.
     """
 
@@ -187,7 +203,12 @@ class Graph:
         self.name = name
         self._root = types_pb2.JobSpec()
         options.apply(
-            self._root, {"idempotency_key": idempotency_key, "match_key_only": match_key_only, "labels": labels}
+            self._root,
+            {
+                "idempotency_key": idempotency_key,
+                "match_key_only": match_key_only,
+                "labels": labels,
+            },
         )
         self._steps: dict[str, types_pb2.Step] = {}
         self._specs: dict[str, Spec[Any]] = {}
@@ -199,15 +220,20 @@ class Graph:
         return f"<graph {self.name}: {', '.join(self._steps)}>"
 
     def step(
-        self, name: str, job: JobRef[Any, Any] | Spec[Any] | Template, args: Any = None, **options: Unpack[StepOptions]
+        self,
+        name: str,
+        job: JobRef[Any, Any] | Spec[Any] | Template,
+        args: Any = None,
+        **options: Unpack[StepOptions],
     ) -> Step:
         """Add a step that runs a job or a template.
 
         Args:
             name: A unique name of up to 63 letters, digits, underscores and hyphens.
-            job: The job's definition, a spec that already has its payload and options, or a `Template`.
-            args: The payload. References can appear anywhere in dictionaries, lists, dataclasses and structs. The
-                payload of a step with `for_each` defaults to the item.
+            job: The job's definition, a spec that already has its payload and options, or a
+                `Template`.
+            args: The payload. References can appear anywhere in dictionaries, lists, dataclasses
+                and structs. The payload of a step with `for_each` defaults to the item.
             **options: When the step runs, and the options of its job. See `StepOptions`.
 
         Raises:
@@ -226,7 +252,9 @@ class Graph:
         if not isinstance(job, Template):
             self._specs[name] = _to_spec(job, args, remaining)
         elif args is not None or remaining:
-            raise TypeError("a template step has no payload or job options. Pass the parameters to Template instead.")
+            raise TypeError(
+                "a template step has no payload or job options. Pass the parameters to Template instead."
+            )
         else:
             message.template.name, message.template.parameters_json = (
                 job.name,
@@ -236,7 +264,11 @@ class Graph:
         return Step(name)
 
     def finally_step(
-        self, name: str, job: JobRef[Any, Any] | Spec[Any] | Template, args: Any = None, **options: Unpack[StepOptions]
+        self,
+        name: str,
+        job: JobRef[Any, Any] | Spec[Any] | Template,
+        args: Any = None,
+        **options: Unpack[StepOptions],
     ) -> Step:
         """Add a clean-up step, which runs after all others, even if they fail, time out or are cancelled.
 
@@ -244,20 +276,25 @@ class Graph:
             name: A name that is unique among all of the graph's steps.
             job: The same as for `step`.
             args: The payload. It can also use `flow_state`, `flow_error` and `flow_errors`.
-            **options: The same as for `step`, except that `run_if` considers only other clean-up steps.
+            **options: The same as for `step`, except that `run_if` considers only other clean-up
+                steps.
         """
         step = self.step(name, job, args, **options)
         self._cleanups.add(name)
         return step
 
-    def signal(self, name: str, *, timeout: Duration | None = None, **options: Unpack[StepConditions]) -> Step:
+    def signal(
+        self, name: str, *, timeout: Duration | None = None, **options: Unpack[StepConditions]
+    ) -> Step:
         """Add a step that completes when the flow receives the signal with this name, such as an approval.
 
-        Send the signal with `FlowHandle.signal` or `anvilmq flow approve`. Its value becomes the step's result.
+        Send the signal with `FlowHandle.signal` or `anvilmq flow approve`. Its value becomes the
+        step's result.
 
         Args:
             name: The name of the step and of its signal.
-            timeout: The step fails if no signal arrives within this time of its start. By default, there is no limit.
+            timeout: The step fails if no signal arrives within this time of its start. By default,
+                there is no limit.
             **options: When the step starts. See `StepConditions`.
         """
         remaining: dict[str, Any] = dict(options)
@@ -272,8 +309,8 @@ class Graph:
         """Choose the result of the flow, or of the step that runs this graph as a template.
 
         Args:
-            value: A value that can contain references, such as `{"rows": count.result}`. If one cannot be resolved, the
-                flow still completes, and reading its result fails.
+            value: A value that can contain references, such as `{"rows": count.result}`. If one
+                cannot be resolved, the flow still completes, and reading its result fails.
 
         Raises:
             PayloadInvalid: The value cannot be encoded.
@@ -321,7 +358,9 @@ class Graph:
 
 def _to_condition(when: object) -> types_pb2.StepCondition:
     if not isinstance(when, Condition | Bound):
-        raise TypeError("when: must be a condition, such as step.result['ok'].is_in(True), or a list of conditions")
+        raise TypeError(
+            "when: must be a condition, such as step.result['ok'].is_in(True), or a list of conditions"
+        )
     message = types_pb2.StepCondition(value_json=references.encode(when.value)[0].decode())
     if isinstance(when, Condition):
         values = message.not_in_json if when.negated else message.in_json
@@ -341,7 +380,9 @@ def _to_spec(job: JobRef[Any, Any] | Spec[Any], args: Any, options: dict[str, An
     """Return a spec whose payload is in the syntax of steps."""
     if isinstance(job, Spec):
         if args is not None or options:
-            raise TypeError("a spec already has its payload and job options. Pass the job's definition instead.")
+            raise TypeError(
+                "a spec already has its payload and job options. Pass the job's definition instead."
+            )
         spec = job
     elif not isinstance(job, JobRef):
         raise TypeError(f"a step needs a job definition or a spec, got {type(job).__name__}")
@@ -351,10 +392,14 @@ def _to_spec(job: JobRef[Any, Any] | Spec[Any], args: Any, options: dict[str, An
             return job._spec_with_references(data, options)  # noqa: SLF001
         spec = job.spec(args, **options)
     if spec.children or spec.on_failure is not None:
-        raise TypeError("a step cannot have children or on_failure. Use depends_on and optional instead.")
+        raise TypeError(
+            "a step cannot have children or on_failure. Use depends_on and optional instead."
+        )
     if b"$(" not in spec.job.data or spec.wire.content_type not in ("", _codec.JSON):
         return spec
-    return msgspec.structs.replace(spec, job=EncodedJob(spec.job.spec, references.escape(spec.job.data)))
+    return msgspec.structs.replace(
+        spec, job=EncodedJob(spec.job.spec, references.escape(spec.job.data))
+    )
 
 
 Shape: TypeAlias = "Step | list[Shape]"
@@ -380,11 +425,12 @@ Member = JobRef[Any, Any] | Spec[Any] | Pipeline
 def chain(*members: Member, name: str = "chain", idempotency_key: str | None = None) -> Pipeline:
     """Run jobs one after another, passing each result to the next job as its payload.
 
-    The flow's result is that of the last job. If a job fails, the following ones are skipped and the flow fails.
+    The flow's result is that of the last job. If a job fails, the following ones are skipped and
+    the flow fails.
 
     Args:
-        *members: Job definitions, which receive the previous result, and specs, which keep their own payload. A member
-            can also be another `chain` or `parallel`.
+        *members: Job definitions, which receive the previous result, and specs, which keep their
+            own payload. A member can also be another `chain` or `parallel`.
         name: The job name under which the flow is listed.
         idempotency_key: Adding the same chain again with this key returns the existing flow.
     """
@@ -393,18 +439,23 @@ def chain(*members: Member, name: str = "chain", idempotency_key: str | None = N
     return Pipeline(members, False, name, idempotency_key)
 
 
-def parallel(*members: Member, name: str = "parallel", idempotency_key: str | None = None) -> Pipeline:
+def parallel(
+    *members: Member, name: str = "parallel", idempotency_key: str | None = None
+) -> Pipeline:
     """Run jobs at the same time. The result is the list of their results, in order.
 
     Args:
-        *members: The same as for `chain`. In a chain, each job definition receives the previous result.
+        *members: The same as for `chain`. In a chain, each job definition receives the previous
+            result.
         name: The job name under which the flow is listed.
         idempotency_key: Adding the same jobs again with this key returns the existing flow.
     """
     return Pipeline(members, True, name, idempotency_key)
 
 
-def _add_member(graph: Graph, member: Member, previous: Shape | None, after: list[Step]) -> tuple[Shape, list[Step]]:
+def _add_member(
+    graph: Graph, member: Member, previous: Shape | None, after: list[Step]
+) -> tuple[Shape, list[Step]]:
     """Add a member's steps after the given ones. Return the shape of its result, and the steps that finish it."""
     if isinstance(member, Pipeline) and member.is_parallel:
         added = [_add_member(graph, branch, previous, after) for branch in member.members]
@@ -415,7 +466,9 @@ def _add_member(graph: Graph, member: Member, previous: Shape | None, after: lis
         assert previous is not None
         return previous, after
     if not isinstance(member, JobRef | Spec):
-        raise TypeError(f"chain and parallel need job definitions or specs, got {type(member).__name__}")
+        raise TypeError(
+            f"chain and parallel need job definitions or specs, got {type(member).__name__}"
+        )
     job_name = member.ref.name if isinstance(member, Spec) else member.name
     name = f"{len(graph._steps) + 1}-{re.sub(r'[^A-Za-z0-9_-]', '_', job_name)[:50]}"  # noqa: SLF001
     args = None if previous is None or isinstance(member, Spec) else _results(previous)

@@ -38,7 +38,8 @@ class GroupInfo(msgspec.Struct, frozen=True):
 
     Attributes:
         head_job_id: The job that starts next, if any.
-        blocked_reason: Why the group holds that job back: "delay", "group_busy", "group_paused" or "rate_limited".
+        blocked_reason: Why the group holds that job back: "delay", "group_busy", "group_paused" or
+            "rate_limited".
         blocked_by_job_id: The running or failed job that blocks the group, if any.
         pending: Number of unfinished jobs that are not running.
         halted_by_job_id: The job whose failure halted the group, if any.
@@ -61,7 +62,8 @@ class GroupInfo(msgspec.Struct, frozen=True):
 class Group:
     """A reference to the jobs in a queue that share a `group_id`. Create one with `Queue.group`.
 
-    Reading requires the `read` scope, and changes require `admin`. A group can be changed before it has any jobs.
+    Reading requires the `read` scope, and changes require `admin`. A group can be changed before it
+    has any jobs.
     """
 
     def __init__(self, app: App, queue: str, group_id: str) -> None:
@@ -152,14 +154,22 @@ class Group:
         return _to_info((await client.call(pb.UpdateGroupResponse, request)).group)
 
     async def _pause(self, client: Client) -> None:
-        await client.call(pb.PauseGroupResponse, pb.PauseGroupRequest(queue=self.queue, group_id=self.id))
+        await client.call(
+            pb.PauseGroupResponse, pb.PauseGroupRequest(queue=self.queue, group_id=self.id)
+        )
 
     async def _resume(self, client: Client) -> None:
-        await client.call(pb.ResumeGroupResponse, pb.ResumeGroupRequest(queue=self.queue, group_id=self.id))
+        await client.call(
+            pb.ResumeGroupResponse, pb.ResumeGroupRequest(queue=self.queue, group_id=self.id)
+        )
 
     async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:
-        request = pb.RateLimitForRequest(queue=self.queue, group_id=self.id, duration_ms=durations.parse_ms(duration))
-        return proto_values.to_datetime((await client.call(pb.RateLimitForResponse, request)).until_at_ms)
+        request = pb.RateLimitForRequest(
+            queue=self.queue, group_id=self.id, duration_ms=durations.parse_ms(duration)
+        )
+        return proto_values.to_datetime(
+            (await client.call(pb.RateLimitForResponse, request)).until_at_ms
+        )
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {
@@ -173,7 +183,9 @@ def update_request(queue: str, group_id: str, settings: Mapping[str, Any]) -> pb
     request = pb.UpdateGroupRequest(queue=queue, group_id=group_id)
     for name, value in settings.items():
         if name not in _CONVERTERS:
-            raise TypeError(f"unknown group setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}.")
+            raise TypeError(
+                f"unknown group setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}."
+            )
         try:
             request.MergeFrom(pb.UpdateGroupRequest(**{name: _CONVERTERS[name](value)}))
         except (TypeError, ValueError) as error:
@@ -189,11 +201,17 @@ async def list_groups(client: Client, queue: str, prefix: str, blocked: bool) ->
 
 
 def _to_info(group: pb.Group) -> GroupInfo:
-    wait = types_pb2.WaitInfo() if group.head_wait.reason == types_pb2.WAIT_REASON_NEXT else group.head_wait
+    wait = (
+        types_pb2.WaitInfo()
+        if group.head_wait.reason == types_pb2.WAIT_REASON_NEXT
+        else group.head_wait
+    )
     return GroupInfo(
         id=group.group_id,
         head_job_id=group.head_job_id or None,
-        blocked_reason=proto_values.enum_name(types_pb2.WaitReason, wait.reason) if wait.reason else None,
+        blocked_reason=proto_values.enum_name(types_pb2.WaitReason, wait.reason)
+        if wait.reason
+        else None,
         blocked_by_job_id=wait.holder_job_id or None,
         blocked_since=proto_values.to_datetime(wait.since_at_ms),
         blocked_until=proto_values.to_datetime(wait.until_at_ms),

@@ -55,10 +55,12 @@ class Wait(msgspec.Struct, frozen=True):
         until: When the wait ends, if known.
         jobs_ahead: The number of jobs ahead in the queue, capped at 1,000.
         pending_children: The number of children that the job is waiting for.
-        holder_state: "failed" or "cancelled" if a child with the "block_parent" policy blocks the job. Retry or delete
-            that child to continue.
-        checkpoints: The sleeps, signals, messages, calls and step retries that a suspended job is waiting for.
-        steps: In a graph, the names of up to 10 steps that the job is waiting for, or the name of its signal.
+        holder_state: "failed" or "cancelled" if a child with the "block_parent" policy blocks the
+            job. Retry or delete that child to continue.
+        checkpoints: The sleeps, signals, messages, calls and step retries that a suspended job is
+            waiting for.
+        steps: In a graph, the names of up to 10 steps that the job is waiting for, or the name of
+            its signal.
     """
 
     reason: str
@@ -78,7 +80,8 @@ class SentSignal(msgspec.Struct, frozen=True):
 
     Attributes:
         job_id: The job that received it.
-        existing: Whether the same signal had already been sent. This is also true if the request had to be retried.
+        existing: Whether the same signal had already been sent. This is also true if the request
+            had to be retried.
         late: Whether the job's wait for this signal had already timed out.
     """
 
@@ -133,7 +136,9 @@ class Handle(Generic[R]):
         self.replaced_job_id = replaced_job_id
 
     def __repr__(self) -> str:
-        return f"<{self._ref.queue}/{self._ref.name} {self.id}{' existing' if self.existing else ''}>"
+        return (
+            f"<{self._ref.queue}/{self._ref.name} {self.id}{' existing' if self.existing else ''}>"
+        )
 
     async def state(self) -> State:
         """Return the job's current state.
@@ -179,10 +184,12 @@ class Handle(Generic[R]):
 
         Args:
             reason: A message of up to 1 KiB to store with the job.
-            force: Skip or stop clean-up steps, and the compensation that `Job.compensate_on_cancel` enables.
+            force: Skip or stop clean-up steps, and the compensation that `Job.compensate_on_cancel`
+                enables.
 
         Returns:
-            The job's state after the call. A job stays unfinished until its worker has stopped it, or has compensated.
+            The job's state after the call. A job stays unfinished until its worker has stopped it,
+            or has compensated.
 
         Raises:
             JobNotFound: The job does not exist.
@@ -199,7 +206,8 @@ class Handle(Generic[R]):
 
         Args:
             reset_attempts: Restore the job's full number of attempts instead of granting one more.
-            restart: Delete the job's saved steps, signals and called children, so that its handler starts afresh.
+            restart: Delete the job's saved steps, signals and called children, so that its handler
+                starts afresh.
 
         Returns:
             The job's new state.
@@ -255,27 +263,40 @@ class Handle(Generic[R]):
 
     async def signal(self, name: str, value: object = True) -> SentSignal:
         """Send a signal to the job. See `Anvil.signal`."""
-        return await send_signal(self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value)
+        return await send_signal(
+            self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value
+        )
 
     def signal_sync(self, name: str, value: object = True) -> SentSignal:
         """Blocking version of `signal`, for code that is not running in an event loop."""
         forbid_on_loop("signal")
-        return send_signal(self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value).result()
+        return send_signal(
+            self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value
+        ).result()
 
-    async def send(self, name: str, value: object = True, *, message_id: str | None = None) -> SentSignal:
+    async def send(
+        self, name: str, value: object = True, *, message_id: str | None = None
+    ) -> SentSignal:
         """Send a message to the job. See `Anvil.send`."""
-        return await send_signal(self._ref.app, message_request(name, message_id, job_id=self.id), value)
+        return await send_signal(
+            self._ref.app, message_request(name, message_id, job_id=self.id), value
+        )
 
-    def send_sync(self, name: str, value: object = True, *, message_id: str | None = None) -> SentSignal:
+    def send_sync(
+        self, name: str, value: object = True, *, message_id: str | None = None
+    ) -> SentSignal:
         """Blocking version of `send`, for code that is not running in an event loop."""
         forbid_on_loop("send")
-        return send_signal(self._ref.app, message_request(name, message_id, job_id=self.id), value).result()
+        return send_signal(
+            self._ref.app, message_request(name, message_id, job_id=self.id), value
+        ).result()
 
     async def result(self, *, timeout: Duration | None = None) -> R:
         """Wait for the job to finish. The wait continues through broker outages.
 
         Args:
-            timeout: Maximum time to wait, such as "30s", or None for no limit. The job keeps running after a timeout.
+            timeout: Maximum time to wait, such as "30s", or None for no limit. The job keeps
+                running after a timeout.
 
         Returns:
             The value that the handler returned.
@@ -285,8 +306,8 @@ class Handle(Generic[R]):
             JobCancelled: The job was cancelled or expired.
             WaitTimeout: The job did not finish in time.
             PayloadInvalid: The result does not match the declared type.
-            JobNotFound: The job does not exist, was replaced by deduplication, or was deleted after its retention
-                period. See `retain_completed` and `retain_failed` in `JobOptions`.
+            JobNotFound: The job does not exist, was replaced by deduplication, or was deleted after
+                its retention period. See `retain_completed` and `retain_failed` in `JobOptions`.
         """
         warn_if_waiting_in_handler()
         return await self._ref.app.client.run(self._result, timeout)
@@ -313,11 +334,20 @@ class Handle(Generic[R]):
         return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
 
     async def _retry(self, client: Client, reset_attempts: bool, restart: bool) -> State:
-        request = job_service_pb2.RetryJobRequest(job_id=self.id, reset_attempts=reset_attempts, restart=restart)
-        # Send this only once. A repeat would be rejected if the first request had restarted the job.
+        request = job_service_pb2.RetryJobRequest(
+            job_id=self.id, reset_attempts=reset_attempts, restart=restart
+        )
+        # Send this only once. A repeat would be rejected if the first request had restarted the
+        # job.
         response = await Admin(client.transport()).retry_job(request)
-        if response.later_steps:  # These steps ran after the failure, and the retry does not undo them.
-            _log.warning("retry_after_later_steps: job %s: %s", self.id, job_reasons.later_steps(response.later_steps))
+        if (
+            response.later_steps
+        ):  # These steps ran after the failure, and the retry does not undo them.
+            _log.warning(
+                "retry_after_later_steps: job %s: %s",
+                self.id,
+                job_reasons.later_steps(response.later_steps),
+            )
         for warning in response.warnings:
             _log.warning("retry_warning: job %s: %s", self.id, warning)
         return state_of(response.state)
@@ -367,14 +397,20 @@ async def _update(client: Client, request: job_service_pb2.UpdateJobRequest) -> 
     return state_of((await Admin(client.transport()).update_job(request)).job.state)
 
 
-def message_request(name: str, message_id: str | None, **target: Any) -> job_service_pb2.SignalJobRequest:
+def message_request(
+    name: str, message_id: str | None, **target: Any
+) -> job_service_pb2.SignalJobRequest:
     """Build the request for a message. A generated ID makes it safe to repeat after a connection error."""
     if message_id is not None and not message_id:
         raise ValueError("message_id: must not be empty. Omit it to generate one.")
-    return job_service_pb2.SignalJobRequest(name=name, message_id=message_id or secrets.token_hex(12), **target)
+    return job_service_pb2.SignalJobRequest(
+        name=name, message_id=message_id or secrets.token_hex(12), **target
+    )
 
 
-def send_signal(app: App, request: job_service_pb2.SignalJobRequest, value: object) -> Reply[SentSignal]:
+def send_signal(
+    app: App, request: job_service_pb2.SignalJobRequest, value: object
+) -> Reply[SentSignal]:
     encoder = CheckedEncoder("payload", "a signal", lambda: type(value), strict=False)
     request.value, request.content_type = encoder.encode(value, app.codec)
 
@@ -387,7 +423,9 @@ def send_signal(app: App, request: job_service_pb2.SignalJobRequest, value: obje
     return app.client.run(send)
 
 
-async def get_job(client: Client, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
+async def get_job(
+    client: Client, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC
+) -> types_pb2.Job:
     response = await client.call(
         job_service_pb2.GetJobResponse, job_service_pb2.GetJobRequest(job_id=job_id, view=view)
     )
@@ -425,21 +463,27 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
             why = None
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LAST_RESPONSE_S):
-                    why = await job_reasons.fetch_explanation(Admin(client.transport()), job_id, client.clock.now_ms())
+                    why = await job_reasons.fetch_explanation(
+                        Admin(client.transport()), job_id, client.clock.now_ms()
+                    )
             raise errors.WaitTimeout(f"job {job_id} is {why or state_of(response.job.state)}")
 
 
 def _read_result(job: types_pb2.Job, ref: JobType[R]) -> R:
     if job.state == types_pb2.JOB_STATE_COMPLETED:
         try:
-            return _codec.decode(job.result, job.result_content_type, ref.result_type, ref.app.codec)
+            return _codec.decode(
+                job.result, job.result_content_type, ref.result_type, ref.app.codec
+            )
         except errors.PayloadInvalid as problem:
             text = f"the result of job {job.job_id}: {problem.message}"
             raise errors.PayloadInvalid(problem.path, text) from problem
     reason = proto_values.enum_name(types_pb2.FinishReason, job.finish_reason)
     if job.state == types_pb2.JOB_STATE_CANCELLED:
         text = f"job {job.job_id} was cancelled: {job.finish_message or reason}"
-        raise errors.JobCancelled(text, job_id=job.job_id, finish_reason=reason, attempts=job.attempt)
+        raise errors.JobCancelled(
+            text, job_id=job.job_id, finish_reason=reason, attempts=job.attempt
+        )
     failed = [attempt.error for attempt in job.attempts if attempt.HasField("error")]
     last = failed[-1] if failed else types_pb2.JobError()
     detail = proto_values.error_text(last) or job.finish_message

@@ -18,12 +18,29 @@ from anvilmq.tooling import error_groups, proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest, ListJobsResponse
 
-__all__ = ["AttemptInfo", "Checkpoint", "ErrorGroup", "ErrorInfo", "JobConditions", "JobInfo", "ListOptions"]
+__all__ = [
+    "AttemptInfo",
+    "Checkpoint",
+    "ErrorGroup",
+    "ErrorInfo",
+    "JobConditions",
+    "JobInfo",
+    "ListOptions",
+]
 
 A = TypeVar("A")
 R = TypeVar("R")
 
-State = Literal["waiting", "delayed", "active", "waiting_children", "completed", "failed", "cancelled", "unspecified"]
+State = Literal[
+    "waiting",
+    "delayed",
+    "active",
+    "waiting_children",
+    "completed",
+    "failed",
+    "cancelled",
+    "unspecified",
+]
 """A job's state. "unspecified" represents a state from a newer broker that this SDK does not recognize."""
 
 _DEFAULT_LIMIT: Final = 100
@@ -42,7 +59,8 @@ class AttemptInfo(msgspec.Struct, frozen=True):
     """One run of a job.
 
     Attributes:
-        outcome: How it ended, such as "failed", "timed_out" or "stalled". It is None while the attempt is running.
+        outcome: How it ended, such as "failed", "timed_out" or "stalled". It is None while the
+            attempt is running.
     """
 
     number: int
@@ -57,8 +75,8 @@ class Checkpoint(msgspec.Struct, frozen=True):
     """A saved step or failure, a wait, or a received signal or message of a durable handler.
 
     Attributes:
-        kind: "step", "step_failure", "sleep", "signal_wait", "message_wait", "any_wait", "call", "signal", "message",
-            "compensation", "patch" or "late_branch".
+        kind: "step", "step_failure", "sleep", "signal_wait", "message_wait", "any_wait", "call",
+            "signal", "message", "compensation", "patch" or "late_branch".
         status: "pending", "done", "timed_out" or "failed".
         due_at: When a sleep ends, or a wait for a signal times out.
         signal: The name of a message, or of the signal or message that a wait is for.
@@ -84,7 +102,8 @@ class ErrorGroup(msgspec.Struct, frozen=True):
     """Failed and retrying jobs whose errors differ only in identifiers, numbers and quoted text.
 
     Attributes:
-        pattern: The error, with * in place of the parts that vary. Pass it as the `error_group` condition.
+        pattern: The error, with * in place of the parts that vary. Pass it as the `error_group`
+            condition.
         failed: The number of jobs that have failed permanently.
         retrying: The number of jobs that are waiting for another attempt.
         last_error: The most recent error, which belongs to the job `last_job_id`.
@@ -144,11 +163,15 @@ class JobInfo(Generic[A, R]):
         self.attempt: int = job.attempt
         self.max_attempts: int = job.policy.max_attempts
         self.attempts = list(map(_attempt_info, job.attempts))
-        self.error = next((attempt.error for attempt in reversed(self.attempts) if attempt.error), None)
+        self.error = next(
+            (attempt.error for attempt in reversed(self.attempts) if attempt.error), None
+        )
         self.checkpoints = list(map(read_checkpoint, job.checkpoints))
         self.blocked: str | None = job.blocked.message or job.blocked.reason or None
         self.worker_id: str | None = job.worker_id or None
-        self.finish_reason = proto_values.enum_label(types_pb2.FinishReason, job.finish_reason) or None
+        self.finish_reason = (
+            proto_values.enum_label(types_pb2.FinishReason, job.finish_reason) or None
+        )
         self.finish_message: str | None = job.finish_message or None
         self.created_at = datetime.fromtimestamp(job.created_at_ms / 1_000, UTC)
         self.due_at = proto_values.to_datetime(job.due_at_ms)
@@ -238,8 +261,8 @@ class ListOptions(JobConditions, total=False):
         limit: The maximum number of jobs to return, or None for all of them. Defaults to 100.
         oldest_first: Start with the job that was added first instead of last.
         by_finish_time: Order by finish time instead. `states` must then list only finished states.
-        search: Match jobs whose ID, custom ID, name, idempotency key, last error or payload contains this text.
-            Payloads over 8 KiB are not searched.
+        search: Match jobs whose ID, custom ID, name, idempotency key, last error or payload
+            contains this text. Payloads over 8 KiB are not searched.
     """
 
     limit: int | None
@@ -249,7 +272,10 @@ class ListOptions(JobConditions, total=False):
 
 
 async def list_jobs(
-    client: Client, queue: str, options: Mapping[str, Any], ref_of: Callable[[types_pb2.Job], JobType[Any]]
+    client: Client,
+    queue: str,
+    options: Mapping[str, Any],
+    ref_of: Callable[[types_pb2.Job], JobType[Any]],
 ) -> list[JobInfo[Any, Any]]:
     """Fetch pages of matching jobs up to the limit. `ref_of` supplies each job's payload and result types."""
     check_options(options, ListOptions)
@@ -277,7 +303,9 @@ async def list_jobs(
         request.page_token = page.next_page_token
 
 
-async def list_error_groups(client: Client, queue: str, conditions: Mapping[str, Any]) -> list[ErrorGroup]:
+async def list_error_groups(
+    client: Client, queue: str, conditions: Mapping[str, Any]
+) -> list[ErrorGroup]:
     check_options(conditions, JobConditions)
     return [
         ErrorGroup(
@@ -290,7 +318,9 @@ async def list_error_groups(client: Client, queue: str, conditions: Mapping[str,
             group.last_job_id,
             tuple(group.names),
         )
-        for group in await error_groups.fetch_all(Admin(client.transport()), job_filter(queue, conditions))
+        for group in await error_groups.fetch_all(
+            Admin(client.transport()), job_filter(queue, conditions)
+        )
     ]
 
 
@@ -302,7 +332,9 @@ def state_of(state: int) -> State:
 def check_options(options: Mapping[str, Any], accepted: type) -> None:
     """Raise TypeError if an option is not a key of the `accepted` TypedDict."""
     if unknown := options.keys() - accepted.__annotations__.keys():
-        raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(accepted.__annotations__)}")
+        raise TypeError(
+            f"unknown option {min(unknown)!r}; the options are {', '.join(accepted.__annotations__)}"
+        )
 
 
 def read_checkpoint(checkpoint: types_pb2.Checkpoint) -> Checkpoint:
@@ -329,7 +361,9 @@ def _attempt_info(attempt: types_pb2.Attempt) -> AttemptInfo:
         started_at=proto_values.to_datetime(attempt.started_at_ms),
         ended_at=proto_values.to_datetime(attempt.ended_at_ms),
         outcome=proto_values.enum_label(types_pb2.AttemptOutcome, attempt.outcome) or None,
-        error=ErrorInfo(error.type, error.message, error.stack) if attempt.HasField("error") else None,
+        error=ErrorInfo(error.type, error.message, error.stack)
+        if attempt.HasField("error")
+        else None,
     )
 
 
@@ -360,7 +394,16 @@ _FILTER_FIELDS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "finish_reason": ("finish_reason", option_values.one_of(types_pb2.FinishReason)),
     **{
         name: (name, option_values.text)
-        for name in ("name", "group_id", "scheduler", "flow_id", "error", "error_group", "worker_id", "custom_id")
+        for name in (
+            "name",
+            "group_id",
+            "scheduler",
+            "flow_id",
+            "error",
+            "error_group",
+            "worker_id",
+            "custom_id",
+        )
     },
     "retrying": ("retrying", option_values.flag),
     **{

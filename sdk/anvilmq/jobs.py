@@ -74,7 +74,8 @@ class JobDef(JobRef[A, R]):
         isolation: Where the handler runs, or None to use the worker's setting.
         ignore_result: Whether the handler's return value is discarded.
         strict: Whether the strict rules for durable handlers apply.
-        on_final_failure: The function that is called when a job has failed and will not be retried, if any.
+        on_final_failure: The function that is called when a job has failed and will not be retried,
+            if any.
     """
 
     def __init__(
@@ -185,7 +186,9 @@ class Decorator(Protocol):
     @overload
     def __call__(self, fn: Callable[[Job], R], /) -> ShortJob[None, R, [Job], R]: ...
     @overload
-    def __call__(self, fn: Callable[[A], Coroutine[Any, Any, R]], /) -> ShortJob[A, R, [A], Coroutine[Any, Any, R]]: ...
+    def __call__(
+        self, fn: Callable[[A], Coroutine[Any, Any, R]], /
+    ) -> ShortJob[A, R, [A], Coroutine[Any, Any, R]]: ...
     @overload
     def __call__(self, fn: Callable[[A], R], /) -> ShortJob[A, R, [A], R]: ...
     @overload
@@ -200,7 +203,8 @@ class Registry:
     """An app's job definitions, indexed by queue and name.
 
     Attributes:
-        resolvers: Functions that supply a definition for a queue and name that is not registered. They must not block.
+        resolvers: Functions that supply a definition for a queue and name that is not registered.
+            They must not block.
     """
 
     def __init__(self) -> None:
@@ -219,14 +223,20 @@ class Registry:
 
     def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
         """Return the registered definition, or one from a resolver, or None."""
-        return self._jobs.get((queue, name)) or next(filter(None, (find(queue, name) for find in self.resolvers)), None)
+        return self._jobs.get((queue, name)) or next(
+            filter(None, (find(queue, name) for find in self.resolvers)), None
+        )
 
     def add(self, job: JobDef[Any, Any]) -> None:
         """Register a definition under each of its queues and names. Raise ValueError if one is already registered."""
         keys = [(queue, name) for queue in job.queues for name in (job.name, *job.aliases)]
         for queue, name in keys:
             earlier = self.get(queue, name)
-            if earlier is not None and self.get(job.queue, job.name) is not job and not _redefines(job, earlier):
+            if (
+                earlier is not None
+                and self.get(job.queue, job.name) is not job
+                and not _redefines(job, earlier)
+            ):
                 remedy = (
                     "remove the alias"
                     if name in (*job.aliases, *earlier.aliases)
@@ -243,9 +253,13 @@ class Registry:
 
 def exception_types(option: str, value: ExceptionTypes) -> tuple[type[BaseException], ...]:
     """Return an option's exception classes as a tuple. Raise TypeError if it holds anything else."""
-    classes: tuple[Any, ...] = tuple(value) if isinstance(value, Iterable) and not isinstance(value, type) else (value,)
+    classes: tuple[Any, ...] = (
+        tuple(value) if isinstance(value, Iterable) and not isinstance(value, type) else (value,)
+    )
     if not all(isinstance(item, type) and issubclass(item, BaseException) for item in classes):
-        raise TypeError(f"{option} must be a list of exception classes, such as [ValueError], got {value!r}")
+        raise TypeError(
+            f"{option} must be a list of exception classes, such as [ValueError], got {value!r}"
+        )
     return classes
 
 
@@ -261,7 +275,9 @@ def _check_failure_callback(callback: FailureCallback) -> None:
 def _redefines(job: JobDef[Any, Any], earlier: JobDef[Any, Any]) -> bool:
     """Return whether a notebook or an interactive interpreter is running the same definition again."""
     namespace = getattr(inspect.unwrap(job.fn), "__globals__", {})
-    interactive = namespace.get("__name__") == "__main__" and ("__file__" not in namespace or hasattr(sys, "ps1"))
+    interactive = namespace.get("__name__") == "__main__" and (
+        "__file__" not in namespace or hasattr(sys, "ps1")
+    )
     return interactive and _handler_name(job) == _handler_name(earlier)
 
 

@@ -15,15 +15,16 @@ __all__ = ["Enqueue", "Middleware"]
 class Middleware:
     """Base class for middleware. Override the methods that you need, and call `Anvil.add_middleware`.
 
-    Each method returns a context manager, so it is usually a generator decorated with `contextlib.contextmanager`.
-    One instance serves all threads and jobs.
+    Each method returns a context manager, so it is usually a generator decorated with
+    `contextlib.contextmanager`. One instance serves all threads and jobs.
     """
 
     def enqueue(self, call: Enqueue) -> AbstractContextManager[object]:
         """Wrap a request that adds jobs. A bulk add sends one request per batch.
 
-        This runs in the caller's thread and context. Raise an exception on entry to prevent the request. The caller
-        always receives the request's error, even if the context manager suppresses it.
+        This runs in the caller's thread and context. Raise an exception on entry to prevent the
+        request. The caller always receives the request's error, even if the context manager
+        suppresses it.
 
         Args:
             call: The request. Set its `headers` on entry, and read its `job_ids` on exit.
@@ -33,8 +34,9 @@ class Middleware:
     def attempt(self, job: Job) -> AbstractContextManager[object]:
         """Wrap an attempt, which consists of decoding the payload, calling the handler and encoding the result.
 
-        This runs in the handler's process, thread and context. Raising an exception has the same effect as raising it
-        in the handler. Suppressing the handler's exception completes the job without a result.
+        This runs in the handler's process, thread and context. Raising an exception has the same
+        effect as raising it in the handler. Suppressing the handler's exception completes the job
+        without a result.
 
         Args:
             job: The running job.
@@ -73,12 +75,13 @@ class Middleware:
         This runs in the worker's own process. Exceptions are logged.
 
         Args:
-            job: The job. Its `cause` is set if the worker killed the process, and None if the process crashed.
+            job: The job. Its `cause` is set if the worker killed the process, and None if the
+                process crashed.
             error: A `HandlerCrashed` error, with the child's stack as a note if it is known.
 
         Returns:
-            An exception that ends the attempt as though the handler had raised it, such as `Fail`. It is ignored if
-            the job has a `cause`. With None, the attempt fails and is retried.
+            An exception that ends the attempt as though the handler had raised it, such as `Fail`.
+            It is ignored if the job has a `cause`. With None, the attempt fails and is retried.
         """
         return None
 
@@ -89,7 +92,8 @@ class Middleware:
     def flush(self) -> None:
         """Send any buffered data, because the next job could kill the process that holds it.
 
-        With process isolation, this runs in a background thread after each attempt, and is given one second.
+        With process isolation, this runs in a background thread after each attempt, and is given
+        one second.
         """
 
 

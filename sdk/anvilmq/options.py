@@ -1,7 +1,7 @@
 """Keyword options for jobs.
 
-Each option corresponds to a field of the `JobSpec` or `JobPolicy` message. A duration is a timedelta or a string such
-as "1h30m".
+Each option corresponds to a field of the `JobSpec` or `JobPolicy` message. A duration is a
+timedelta or a string such as "1h30m".
 """
 
 from __future__ import annotations
@@ -48,9 +48,11 @@ class StepOptions(msgspec.Struct, frozen=True):
 
     Attributes:
         name: A name of up to 128 bytes that is unique within the job.
-        max_attempts: The number of tries, including the first. Defaults to the job's `max_attempts`.
+        max_attempts: The number of tries, including the first. Defaults to the job's
+            `max_attempts`.
         backoff: The delay between tries. Defaults to the job's backoff.
-        timeout: The time after which a try fails with `TimeoutError`. By default, there is no limit.
+        timeout: The time after which a try fails with `TimeoutError`. By default, there is no
+            limit.
     """
 
     name: str
@@ -64,7 +66,8 @@ def fixed(delay: Duration, *, jitter: float | None = None) -> Backoff:
 
     Args:
         delay: The delay, from 0 to 7 days.
-        jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults to 0.25.
+        jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults
+            to 0.25.
 
     Raises:
         ValueError: The delay is malformed or the jitter is out of range.
@@ -72,14 +75,17 @@ def fixed(delay: Duration, *, jitter: float | None = None) -> Backoff:
     return Backoff(exponential=False, delay_ms=durations.parse_ms(delay), jitter=_fraction(jitter))
 
 
-def exponential(delay: Duration, *, max: Duration | None = None, jitter: float | None = None) -> Backoff:
+def exponential(
+    delay: Duration, *, max: Duration | None = None, jitter: float | None = None
+) -> Backoff:
     """Return a backoff policy that doubles the delay after every retry.
 
     Args:
         delay: The delay before the first retry.
-        max: The longest delay. Defaults to 5 minutes, or to `delay` if that is longer, so set it to let a long delay
-            grow.
-        jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults to 0.25.
+        max: The longest delay. Defaults to 5 minutes, or to `delay` if that is longer, so set it to
+            let a long delay grow.
+        jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults
+            to 0.25.
 
     Raises:
         ValueError: A duration is malformed or the jitter is out of range.
@@ -95,31 +101,34 @@ def exponential(delay: Duration, *, max: Duration | None = None, jitter: float |
 class JobOptions(TypedDict, total=False):
     """Options that can be set on a job definition and overridden for a single job.
 
-    The app sends these options with each job. A handler's `max_attempts` and `attempt_timeout` also apply to jobs from
-    schedulers, the CLI and other clients, unless those jobs set their own. Pass None to use the queue's default.
+    The app sends these options with each job. A handler's `max_attempts` and `attempt_timeout` also
+    apply to jobs from schedulers, the CLI and other clients, unless those jobs set their own. Pass
+    None to use the queue's default.
 
     Attributes:
         priority: A number from 0 (the default) to 2,097,151. Lower numbers run first.
         headers: Metadata for the handler. Keys must be lowercase.
         labels: Key-value pairs for filtering jobs.
-        idempotency_mode: "retain" (the default) keeps the idempotency key reserved after the job finishes.
-            "release_on_finish" frees it.
+        idempotency_mode: "retain" (the default) keeps the idempotency key reserved after the job
+            finishes. "release_on_finish" frees it.
         expires_after: Cancel the job if it has not started this long after it was added.
         max_attempts: The maximum number of attempts, including the first, from 1 to 1,000.
         backoff: The delay between attempts. Use `fixed` or `exponential`.
-        lease: How long the broker waits for an unresponsive worker before it redelivers the job, from 1 second to 1
-            hour. The worker renews the lease while the handler runs.
+        lease: How long the broker waits for an unresponsive worker before it redelivers the job,
+            from 1 second to 1 hour. The worker renews the lease while the handler runs.
         attempt_timeout: Time limit per attempt. Use "0" for no limit.
         max_stalled: How many expired leases the job survives, from 0 to 100.
         max_starts: How many times the job can start for any reason, up to 10,000. It is raised to
             `max_attempts` if the queue or the handler allows more attempts.
-        retain_completed: How long to keep the job after it completes. Use "0" to delete it immediately, or
-            "forever". By default, each queue keeps its newest 10,000 completed jobs for 24 hours.
+        retain_completed: How long to keep the job after it completes. Use "0" to delete it
+            immediately, or "forever". By default, each queue keeps its newest 10,000 completed jobs
+            for 24 hours.
         retain_failed: How long to keep the job after it fails or is cancelled. Defaults to 7 days.
-        keep_completed: When the job completes, keep only this many of the queue's newest completed jobs that set this
-            option, up to 100,000. Use 0 to delete only this job.
+        keep_completed: When the job completes, keep only this many of the queue's newest completed
+            jobs that set this option, up to 100,000. Use 0 to delete only this job.
         keep_failed: The same for failed and cancelled jobs.
-        receipt_ttl: How long the idempotency key stays reserved after the job finishes. Defaults to 24 hours.
+        receipt_ttl: How long the idempotency key stays reserved after the job finishes. Defaults to
+            24 hours.
     """
 
     priority: int | None
@@ -144,20 +153,26 @@ class SpecOptions(JobOptions, total=False):
     """Options for a single job, in addition to `JobOptions`.
 
     Attributes:
-        queue: The queue to add the job to, instead of its usual one. The handler must list it in `extra_queues`.
+        queue: The queue to add the job to, instead of its usual one. The handler must list it in
+            `extra_queues`.
         delay: How long to wait before the job can run. It cannot be combined with `run_at`.
         run_at: The earliest time at which the job can run, as a timezone-aware datetime.
         lifo: Put the job ahead of other jobs with the same priority.
-        idempotency_key: A non-empty key. Adding the same job with the same key again returns the existing job.
-        match_key_only: Return the job that has `idempotency_key` even if its payload or options differ. Use this for a
-            payload that contains the time, or that can gain a field in a deployment.
-        custom_id: Your own ID for the job, up to 255 bytes long. While the queue has a job with this ID in any state,
-            adding it again returns that job. It is not allowed in schedules.
-        group_id: Jobs in a queue that share this ID run one at a time, in order. It can be up to 255 bytes long.
-        order_key: The job's position in its group, as a datetime or Unix milliseconds. Defaults to the arrival time.
-        deduplication: Drop or replace jobs that share an ID. Use `simple`, `throttle`, `debounce` or
-            `keep_last_if_active`. It is not allowed in flows or schedules.
-        expires_at: Cancel the job if it has not started by this time. It cannot be combined with `expires_after`.
+        idempotency_key: A non-empty key. Adding the same job with the same key again returns the
+            existing job.
+        match_key_only: Return the job that has `idempotency_key` even if its payload or options
+            differ. Use this for a payload that contains the time, or that can gain a field in a
+            deployment.
+        custom_id: Your own ID for the job, up to 255 bytes long. While the queue has a job with
+            this ID in any state, adding it again returns that job. It is not allowed in schedules.
+        group_id: Jobs in a queue that share this ID run one at a time, in order. It can be up to
+            255 bytes long.
+        order_key: The job's position in its group, as a datetime or Unix milliseconds. Defaults to
+            the arrival time.
+        deduplication: Drop or replace jobs that share an ID. Use `simple`, `throttle`, `debounce`
+            or `keep_last_if_active`. It is not allowed in flows or schedules.
+        expires_at: Cancel the job if it has not started by this time. It cannot be combined with
+            `expires_after`.
     """
 
     queue: str
@@ -202,7 +217,9 @@ def apply(spec: types_pb2.JobSpec, options: Mapping[str, Any]) -> None:
 def to_policy(options: JobOptions) -> types_pb2.JobPolicy:
     """Convert a queue's default job options to protobuf. Raises TypeError or ValueError if one is invalid."""
     if not isinstance(options, Mapping) or not options.keys() <= _POLICY_FIELDS.keys():
-        raise TypeError(f"must be a mapping with keys from {', '.join(_POLICY_FIELDS)}, got {options!r}")
+        raise TypeError(
+            f"must be a mapping with keys from {', '.join(_POLICY_FIELDS)}, got {options!r}"
+        )
     spec = types_pb2.JobSpec()
     apply(spec, options)
     return spec.policy
@@ -214,7 +231,9 @@ def from_policy(policy: types_pb2.JobPolicy) -> JobOptions:
     for field, value in policy.ListFields():
         if isinstance(value, types_pb2.Backoff):
             is_exponential = value.kind == types_pb2.BACKOFF_KIND_EXPONENTIAL
-            options[field.name] = Backoff(is_exponential, value.delay_ms, value.max_delay_ms, value.jitter)
+            options[field.name] = Backoff(
+                is_exponential, value.delay_ms, value.max_delay_ms, value.jitter
+            )
         elif field.name.startswith("retain_") and value == _FOREVER:
             options[field.name.removesuffix("_ms")] = "forever"
         else:
@@ -260,7 +279,9 @@ def _fill(message: Any, values: Mapping[str, object]) -> None:
 def _backoff(backoff: object) -> dict[str, object]:
     if not isinstance(backoff, Backoff):
         raise TypeError('must be created with fixed("5s") or exponential("1s", max="5m")')
-    kind = types_pb2.BACKOFF_KIND_EXPONENTIAL if backoff.exponential else types_pb2.BACKOFF_KIND_FIXED
+    kind = (
+        types_pb2.BACKOFF_KIND_EXPONENTIAL if backoff.exponential else types_pb2.BACKOFF_KIND_FIXED
+    )
     fields = {"kind": kind, "delay_ms": backoff.delay_ms}
     rest = {"max_delay_ms": backoff.max_delay_ms, "jitter": backoff.jitter}
     return fields | {name: value for name, value in rest.items() if value is not None}
@@ -314,7 +335,9 @@ _OPTIONS_OF_OTHER_QUEUES: Final = {
     "countdown": 'delay="10s"',
     "eta": "run_at",
     "expires": "expires_after or expires_at",
-    **dict.fromkeys(("max_retries", "retries"), "max_attempts, which also counts the first attempt"),
+    **dict.fromkeys(
+        ("max_retries", "retries"), "max_attempts, which also counts the first attempt"
+    ),
     **dict.fromkeys(
         ("cron", "schedule", "every"),
         'app.schedule(name, job.spec(args), cron="0 3 * * *") in a function that runs on each deployment, as in '
@@ -323,7 +346,10 @@ _OPTIONS_OF_OTHER_QUEUES: Final = {
     "autoretry_for": "retry_on",
     "dont_autoretry_for": "no_retry_on",
     "default_retry_delay": 'backoff=fixed("3m")',
-    **dict.fromkeys(("retry_backoff", "retry_backoff_max", "retry_jitter"), 'backoff=exponential("1s", max="10m")'),
+    **dict.fromkeys(
+        ("retry_backoff", "retry_backoff_max", "retry_jitter"),
+        'backoff=exponential("1s", max="10m")',
+    ),
     **dict.fromkeys(("time_limit", "soft_time_limit"), 'attempt_timeout="5m"'),
     "rate_limit": 'app.queue(name).update(rate_limit=RateLimit(10, "1m")), which limits all workers together',
     "task_id": "custom_id or idempotency_key",

@@ -1,14 +1,15 @@
 """Add jobs inside the application's own database transaction.
 
-The transaction writes a row to an outbox table, and a `Relay` later adds the row's job and deletes the row.
-`anvilmq.contrib.django_outbox` and `anvilmq.contrib.sqlalchemy` provide the table.
+The transaction writes a row to an outbox table, and a `Relay` later adds the row's job and deletes
+the row. `anvilmq.contrib.django_outbox` and `anvilmq.contrib.sqlalchemy` provide the table.
 
-Relays take no locks, so a relay that freezes cannot block the others. Two rules make that safe. Every row's job has an
-idempotency key, so sending it twice adds it once. Every relay sends the rows of a group in ID order, and stops at the
-first one that the broker rejects, so no row can overtake an earlier one.
+Relays take no locks, so a relay that freezes cannot block the others. Two rules make that safe.
+Every row's job has an idempotency key, so sending it twice adds it once. Every relay sends the rows
+of a group in ID order, and stops at the first one that the broker rejects, so no row can overtake
+an earlier one.
 
-A row's `retry_at_ms` is 0 until it is postponed. New rows and postponed rows are fetched separately, so rejected rows
-never delay healthy ones.
+A row's `retry_at_ms` is 0 until it is postponed. New rows and postponed rows are fetched
+separately, so rejected rows never delay healthy ones.
 """
 
 from __future__ import annotations
@@ -73,7 +74,9 @@ class Row(NamedTuple):
 class Table(Protocol):
     """The outbox table. Each method commits its own changes."""
 
-    def fetch_new(self, limit: int, *, except_queues: Collection[str] = (), newest: bool = False) -> list[Row]:
+    def fetch_new(
+        self, limit: int, *, except_queues: Collection[str] = (), newest: bool = False
+    ) -> list[Row]:
         """Return the first or last rows by ID that have never been postponed."""
 
     def fetch_due(self, limit: int, now_ms: int) -> list[Row]:
@@ -101,7 +104,8 @@ class Backlog(NamedTuple):
 
     Attributes:
         rows: The number of rows.
-        postponed_rows: The rows that were rejected, or that wait behind a rejected row of their group.
+        postponed_rows: The rows that were rejected, or that wait behind a rejected row of their
+            group.
         oldest_at_ms: The Unix time at which the first row was written, or 0 if there is none.
     """
 
@@ -119,16 +123,30 @@ def encode(spec: Spec[Any]) -> dict[str, Any]:
     if not policy.HasField("receipt_ttl_ms") or not job.idempotency_key:
         policy.receipt_ttl_ms = _RECEIPT_TTL_MS
     if not job.idempotency_key:
-        job.idempotency_key, job.idempotency_mode = f"outbox:{uuid.uuid4().hex}", types_pb2.IDEMPOTENCY_MODE_RETAIN
+        job.idempotency_key, job.idempotency_mode = (
+            f"outbox:{uuid.uuid4().hex}",
+            types_pb2.IDEMPOTENCY_MODE_RETAIN,
+        )
     elif job.idempotency_mode == types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH:
-        raise ValueError('idempotency_mode: an outbox needs "retain", because a relay can send a job again')
+        raise ValueError(
+            'idempotency_mode: an outbox needs "retain", because a relay can send a job again'
+        )
     elif policy.receipt_ttl_ms < _MIN_RECEIPT_TTL_MS:
-        raise ValueError('receipt_ttl: an outbox needs at least "1h", because a relay can send a job again')
+        raise ValueError(
+            'receipt_ttl: an outbox needs at least "1h", because a relay can send a job again'
+        )
     for relay in getattr(spec.ref.app, "relays", ()):
         relay._expect_relay()  # noqa: SLF001
-    lane = hashlib.sha256(f"{job.queue}/{job.group_id}".encode() if job.group_id else uuid.uuid4().bytes).hexdigest()
+    lane = hashlib.sha256(
+        f"{job.queue}/{job.group_id}".encode() if job.group_id else uuid.uuid4().bytes
+    ).hexdigest()
     stamp = _STAMP.pack(_STAMP_TAG, current_ms(spec.ref.app))
-    return {"queue": job.queue, "name": job.name, "lane": lane, "job": stamp + job.SerializeToString()}
+    return {
+        "queue": job.queue,
+        "name": job.name,
+        "lane": lane,
+        "job": stamp + job.SerializeToString(),
+    }
 
 
 def current_ms(app: App) -> int:
@@ -145,7 +163,9 @@ def _test_client(app: App) -> Client | None:
 def decode(row: Row) -> types_pb2.JobSpec | None:
     """Return a row's job, or None if it is damaged."""
     try:
-        job = types_pb2.JobSpec.FromString(row.job[_STAMP.size :] if _written_at_ms(row) else row.job)
+        job = types_pb2.JobSpec.FromString(
+            row.job[_STAMP.size :] if _written_at_ms(row) else row.job
+        )
     except (DecodeError, TypeError):
         return None
     return job if job.idempotency_key else None
@@ -181,7 +201,8 @@ class Relay:
         """Add the jobs of all rows that this thread's connection can see, for example in a test.
 
         Returns:
-            The number of rows whose jobs were added. A row that the broker rejects stays in the table.
+            The number of rows whose jobs were added. A row that the broker rejects stays in the
+            table.
         """
         forbid_on_loop("flush")
         added, now_ms = 0, self._app.client.clock.now_ms()
@@ -196,13 +217,16 @@ class Relay:
     def running(self) -> Iterator[None]:
         """Poll in a background thread until the block ends. A worker does this for each of its app's relays."""
         stop = threading.Event()
-        thread = self._watcher = threading.Thread(target=self._poll, args=(stop,), name="anvilmq-outbox", daemon=True)
+        thread = self._watcher = threading.Thread(
+            target=self._poll, args=(stop,), name="anvilmq-outbox", daemon=True
+        )
         thread.start()
         try:
             yield
         finally:
             stop.set()
-            # A relay can be abandoned at any point, so an outage does not need to delay the shutdown.
+            # A relay can be abandoned at any point, so an outage does not need to delay the
+            # shutdown.
             thread.join(_STOP_WAIT_S)
 
     def _poll(self, stop: threading.Event) -> None:
@@ -223,7 +247,9 @@ class Relay:
                 self.is_failing = False
             except Exception:  # noqa: BLE001 - each database driver has its own exceptions
                 if not self.is_failing and not stop.is_set():
-                    _log.exception("outbox_failed: the relay will keep trying, and the rows stay in the table")
+                    _log.exception(
+                        "outbox_failed: the relay will keep trying, and the rows stay in the table"
+                    )
                 self.failures += 1
                 self.is_failing, pause_s = True, _PAUSE_AFTER_FAILURE_S
                 with contextlib.suppress(Exception):
@@ -243,7 +269,10 @@ class Relay:
         oldest_at_ms = self.backlog.oldest_at_ms if oldest else 0
         if oldest and oldest.id != self._oldest_id:
             oldest_at_ms = _written_at_ms(oldest) or self._app.client.clock.now_ms()
-        self.backlog, self._oldest_id = Backlog(rows, postponed_rows, oldest_at_ms), oldest.id if oldest else None
+        self.backlog, self._oldest_id = (
+            Backlog(rows, postponed_rows, oldest_at_ms),
+            oldest.id if oldest else None,
+        )
 
     def _relay_new(self) -> int | None:
         """Relay the oldest new rows, and return how many were added, or None if there were none to relay."""
@@ -252,8 +281,12 @@ class Relay:
         added = self._relay(rows)
         if not added and len(rows) == _BATCH_ROWS:
             # Many more bad rows may follow, so also look past them.
-            added += self._relay(self._table.fetch_new(_BATCH_ROWS, except_queues={row.queue for row in rows}))
-            added += self._relay(self._table.fetch_new(_BATCH_ROWS, newest=True)[::-1], out_of_turn=True)
+            added += self._relay(
+                self._table.fetch_new(_BATCH_ROWS, except_queues={row.queue for row in rows})
+            )
+            added += self._relay(
+                self._table.fetch_new(_BATCH_ROWS, newest=True)[::-1], out_of_turn=True
+            )
         return added
 
     def _relay(self, rows: Sequence[Row], *, out_of_turn: bool = False) -> int:
@@ -306,7 +339,9 @@ class Relay:
             rows = [row for row in rows if row.id not in sent and row.lane not in blocked]
         return added, rejected
 
-    def _send_each(self, rows: list[Row], specs: dict[int, Spec[object]]) -> dict[Row, errors.CallError]:
+    def _send_each(
+        self, rows: list[Row], specs: dict[int, Spec[object]]
+    ) -> dict[Row, errors.CallError]:
         """Send independent rows, and return the errors of the rejected ones."""
         try:
             result = self._send([specs[row.id] for row in rows], atomic=False)
@@ -325,7 +360,9 @@ class Relay:
 
     def _send(self, specs: Sequence[Spec[object]], *, atomic: bool) -> bulk.BulkResult[object]:
         return bulk.drive_sync(
-            bulk.steps(self._app.client, specs, atomic=atomic, timeout_s=BATCH_TIMEOUT_S, on_progress=None)
+            bulk.steps(
+                self._app.client, specs, atomic=atomic, timeout_s=BATCH_TIMEOUT_S, on_progress=None
+            )
         )
 
     def _reject(self, rejected: dict[Row, errors.CallError], retry_at_ms: int) -> None:
@@ -335,7 +372,9 @@ class Relay:
             queue = "" if isinstance(error, errors.DataLoss) else row.queue
             causes[queue, error.reason or type(error).__name__].append(row)
         now = self._app.client.clock.monotonic()
-        self._causes = {cause: at for cause, at in self._causes.items() if now - at < _FORGET_CAUSE_AFTER_S}
+        self._causes = {
+            cause: at for cause, at in self._causes.items() if now - at < _FORGET_CAUSE_AFTER_S
+        }
         for cause, rows in causes.items():
             first, text = rows[0], str(rejected[rows[0]])
             if cause not in self._causes:
@@ -350,18 +389,24 @@ class Relay:
             self.failures += len(rows)
             is_shared = all(str(rejected[row]) == text for row in rows)
             self._postpone(
-                [row.id for row in rows], text if is_shared else f"as for row {first.id}: {text}", retry_at_ms
+                [row.id for row in rows],
+                text if is_shared else f"as for row {first.id}: {text}",
+                retry_at_ms,
             )
 
     def _postpone(self, ids: Sequence[int], error: str, retry_at_ms: int) -> None:
         if ids:
             self._table.postpone(ids, error, retry_at_ms)
-            self.backlog = self.backlog._replace(postponed_rows=max(self.backlog.postponed_rows, len(ids)))
+            self.backlog = self.backlog._replace(
+                postponed_rows=max(self.backlog.postponed_rows, len(ids))
+            )
 
     def _expect_relay(self) -> None:
         """Check from a producer that some relay takes its rows, because a pool that has scaled to zero has none."""
         if (self._watcher is None or not self._watcher.is_alive()) and not _test_client(self._app):
-            self._watcher = threading.Thread(target=self._watch, name="anvilmq-outbox-check", daemon=True)
+            self._watcher = threading.Thread(
+                target=self._watch, name="anvilmq-outbox-check", daemon=True
+            )
             self._watcher.start()
 
     def _watch(self) -> None:

@@ -16,7 +16,8 @@ class Suspended(BaseException):
 class CancelRequested(BaseException):
     """Raised by the current step or wait of a cancelled job whose handler has called `Job.compensate_on_cancel`.
 
-    It is not an `Exception`, so `except Exception` does not catch it. Undo the work in steps, and let it propagate.
+    It is not an `Exception`, so `except Exception` does not catch it. Undo the work in steps, and
+    let it propagate.
     """
 
 
@@ -62,7 +63,9 @@ class HandlerFailed(Outcome):
         after_ms: The delay to use instead of the job's backoff.
     """
 
-    def __init__(self, reason: str, *, permanent: bool = False, after_ms: int | None = None) -> None:
+    def __init__(
+        self, reason: str, *, permanent: bool = False, after_ms: int | None = None
+    ) -> None:
         super().__init__(reason)
         self.permanent = permanent
         self.after_ms = after_ms
@@ -75,7 +78,8 @@ class HandlerRemoved(HandlerFailed):
 class Release(Outcome):
     """Return the job to its queue without using an attempt.
 
-    The job goes ahead of other jobs with the same priority. Its `max_starts` limits how often it can be released.
+    The job goes ahead of other jobs with the same priority. Its `max_starts` limits how often it
+    can be released.
 
     Args:
         reason: A message to store with the attempt.
@@ -90,6 +94,7 @@ class Release(Outcome):
 class AwaitChildren(Outcome):
     """Suspend the job until its children have finished, without using an attempt.
 
-    Raise this after `Job.add_children`. The handler later runs again from the beginning and can read the results with
-    `Job.children`. If the children have already finished, it runs again immediately, up to `max_starts` times.
+    Raise this after `Job.add_children`. The handler later runs again from the beginning and can
+    read the results with `Job.children`. If the children have already finished, it runs again
+    immediately, up to `max_starts` times.
     """

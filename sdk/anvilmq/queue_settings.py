@@ -19,23 +19,28 @@ class QueueSettings(TypedDict, total=False):
     """The settings of a queue.
 
     Attributes:
-        max_active: Maximum number of running jobs across all workers. The default, 0, means no limit.
-        rate_limit: Maximum rate at which jobs start across all workers, such as "100/m" or "100/m,strict". None
-            removes the limit.
-        max_jobs: Maximum number of unfinished jobs. Adding more raises `QueueFull`. The default, 0, means no limit.
-        defaults: Retry, lease, timeout and retention options for jobs that do not set their own. This replaces all
-            earlier defaults. Retention applies to existing jobs too, and the other options only to new jobs.
+        max_active: Maximum number of running jobs across all workers. The default, 0, means no
+            limit.
+        rate_limit: Maximum rate at which jobs start across all workers, such as "100/m" or
+            "100/m,strict". None removes the limit.
+        max_jobs: Maximum number of unfinished jobs. Adding more raises `QueueFull`. The default, 0,
+            means no limit.
+        defaults: Retry, lease, timeout and retention options for jobs that do not set their own.
+            This replaces all earlier defaults. Retention applies to existing jobs too, and the
+            other options only to new jobs.
         max_completed: Number of completed jobs to keep, or 0 for no limit. Defaults to 10,000.
-        max_failed: Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no limit.
+        max_failed: Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no
+            limit.
         group_concurrency: Maximum number of running jobs per group. Defaults to 1.
         group_rate_limit: Rate limit for each group. None removes the limit.
-        on_group_failure: Whether a group continues (the default) or halts after one of its jobs fails permanently.
-        ordering_delay: How long a grouped job waits after the time in its `order_key`, so that late arrivals can go
-            first.
-        dead_letter_queue: Queue that receives a follow-up job whenever a job fails permanently. The follow-up job has
-            the same payload, and `Job.failure` describes the failure.
-        dead_letter_job: Name of the follow-up job. Each of these two settings defaults to the failed job's value. Set
-            both to an empty string, the default, to add no follow-up jobs.
+        on_group_failure: Whether a group continues (the default) or halts after one of its jobs
+            fails permanently.
+        ordering_delay: How long a grouped job waits after the time in its `order_key`, so that late
+            arrivals can go first.
+        dead_letter_queue: Queue that receives a follow-up job whenever a job fails permanently. The
+            follow-up job has the same payload, and `Job.failure` describes the failure.
+        dead_letter_job: Name of the follow-up job. Each of these two settings defaults to the
+            failed job's value. Set both to an empty string, the default, to add no follow-up jobs.
         dead_letter_expired: Also add a follow-up job when a job expires before it starts.
     """
 
@@ -76,7 +81,9 @@ def to_message(settings: Mapping[str, Any]) -> pb.QueueConfig:
     config = pb.QueueConfig()
     for name, value in settings.items():
         if name not in _CONVERTERS:
-            raise TypeError(f"unknown queue setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}.")
+            raise TypeError(
+                f"unknown queue setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}."
+            )
         field = "ordering_delay_ms" if name == "ordering_delay" else name
         try:
             config.MergeFrom(pb.QueueConfig(**{field: _CONVERTERS[name](value)}))
@@ -96,11 +103,16 @@ def from_message(config: pb.QueueConfig) -> QueueSettings:
         max_failed=config.max_failed,
         group_concurrency=config.group_concurrency,
         group_rate_limit=rate_limits.from_message(config.group_rate_limit),
-        on_group_failure=cast("Any", proto_values.enum_name(pb.GroupFailurePolicy, config.on_group_failure)),
+        on_group_failure=cast(
+            "Any", proto_values.enum_name(pb.GroupFailurePolicy, config.on_group_failure)
+        ),
         ordering_delay=timedelta(milliseconds=config.ordering_delay_ms),
     )
     if config.dead_letter_queue or config.dead_letter_job:
-        settings["dead_letter_queue"], settings["dead_letter_job"] = config.dead_letter_queue, config.dead_letter_job
+        settings["dead_letter_queue"], settings["dead_letter_job"] = (
+            config.dead_letter_queue,
+            config.dead_letter_job,
+        )
     if config.dead_letter_expired:
         settings["dead_letter_expired"] = True
     return settings

@@ -17,7 +17,14 @@ from anvilmq.bulk_actions import BulkActions
 from anvilmq.deduplication import DeduplicationInfo
 from anvilmq.durations import Duration
 from anvilmq.groups import Group, GroupInfo, list_groups
-from anvilmq.job_info import ErrorGroup, JobConditions, JobInfo, ListOptions, list_error_groups, list_jobs
+from anvilmq.job_info import (
+    ErrorGroup,
+    JobConditions,
+    JobInfo,
+    ListOptions,
+    list_error_groups,
+    list_jobs,
+)
 from anvilmq.queue_settings import QueueSettings
 from anvilmq.schedules import Owner
 from anvilmq.tooling import proto_values
@@ -31,7 +38,8 @@ class QueueInfo(msgspec.Struct, frozen=True):
 
     Attributes:
         settings: Every setting, in the form that `Queue.update` accepts.
-        counts: Number of jobs in each state, such as "waiting". A delayed job counts as delayed until it starts.
+        counts: Number of jobs in each state, such as "waiting". A delayed job counts as delayed
+            until it starts.
         rate_limited_until: When the next job can start, if a rate limit is holding the queue back.
         oldest_waiting_age: How long the oldest ready job has been waiting.
         workers: Number of connected workers that serve the queue.
@@ -57,7 +65,8 @@ class MetricPoint(msgspec.Struct, frozen=True):
     """A queue's activity during the interval that begins at `at`. The 95th percentiles are within 20%.
 
     Attributes:
-        failed_attempts: The number of attempts that failed, timed out or stalled, whether or not they were retried.
+        failed_attempts: The number of attempts that failed, timed out or stalled, whether or not
+            they were retried.
         backlog: The number of waiting and delayed jobs at the end of the interval.
     """
 
@@ -74,8 +83,9 @@ class MetricPoint(msgspec.Struct, frozen=True):
 class Queue(BulkActions):
     """A reference to a queue. Create one with `Anvil.queue`.
 
-    Reading requires the `read` scope, and changes require `admin`. `update` and `pause` create the queue if necessary.
-    If it does not exist, methods that take a job filter match nothing, and the others raise `QueueNotFound`.
+    Reading requires the `read` scope, and changes require `admin`. `update` and `pause` create the
+    queue if necessary. If it does not exist, methods that take a job filter match nothing, and the
+    others raise `QueueNotFound`.
     """
 
     def __init__(self, app: App, name: str) -> None:
@@ -163,12 +173,16 @@ class Queue(BulkActions):
         Args:
             reason: A note to show in the queue's status, up to 1 KiB.
         """
-        await self._app.client.call(pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason))
+        await self._app.client.call(
+            pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason)
+        )
 
     def pause_sync(self, reason: str = "") -> None:
         """Blocking version of `pause`, for code that is not running in an event loop."""
         forbid_on_loop("pause")
-        self._app.client.call(pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason)).result()
+        self._app.client.call(
+            pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason)
+        ).result()
 
     async def resume(self) -> None:
         """Start delivering jobs again.
@@ -181,12 +195,15 @@ class Queue(BulkActions):
     def resume_sync(self) -> None:
         """Blocking version of `resume`, for code that is not running in an event loop."""
         forbid_on_loop("resume")
-        self._app.client.call(pb.ResumeQueueResponse, pb.ResumeQueueRequest(queue=self.name)).result()
+        self._app.client.call(
+            pb.ResumeQueueResponse, pb.ResumeQueueRequest(queue=self.name)
+        ).result()
 
     async def rate_limit_for(self, duration: Duration) -> datetime | None:
         """Stop delivering jobs for a while, for example after an API responds with HTTP 429.
 
-        The `work` scope is enough, so a handler can call this and then raise `Release` to requeue its job.
+        The `work` scope is enough, so a handler can call this and then raise `Release` to requeue
+        its job.
 
         Args:
             duration: Up to 24 hours. It replaces any earlier duration, and "0" lifts the limit.
@@ -272,14 +289,19 @@ class Queue(BulkActions):
         return self._app.client.run(self._release_deduplication, id, job_id).result()
 
     async def _deduplication(self, client: Client, id: str) -> DeduplicationInfo | None:
-        request = pb.GetDeduplicationRequest(queue=self.name, deduplication_id=option_values.text(id))
+        request = pb.GetDeduplicationRequest(
+            queue=self.name, deduplication_id=option_values.text(id)
+        )
         try:
             response = await client.call(pb.GetDeduplicationResponse, request)
         except errors.DeduplicationNotFound:
             return None
         mode = proto_values.enum_name(types_pb2.DeduplicationMode, response.mode)
         return DeduplicationInfo(
-            response.job_id, mode, proto_values.to_datetime(response.expires_at_ms), response.pending_job_id
+            response.job_id,
+            mode,
+            proto_values.to_datetime(response.expires_at_ms),
+            response.pending_job_id,
         )
 
     async def _release_deduplication(self, client: Client, id: str, job_id: str | None) -> bool:
@@ -293,7 +315,9 @@ class Queue(BulkActions):
         return await list_jobs(client, self.name, options, self._app._ref_of)  # noqa: SLF001
 
     async def _info(self, client: Client) -> QueueInfo:
-        return _to_info((await client.call(pb.GetQueueResponse, pb.GetQueueRequest(queue=self.name))).queue)
+        return _to_info(
+            (await client.call(pb.GetQueueResponse, pb.GetQueueRequest(queue=self.name))).queue
+        )
 
     async def _update(self, client: Client, settings: QueueSettings, if_revision: int) -> QueueInfo:
         config = queue_settings.to_message(settings)
@@ -302,7 +326,9 @@ class Queue(BulkActions):
 
     async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:
         request = pb.RateLimitForRequest(queue=self.name, duration_ms=durations.parse_ms(duration))
-        return proto_values.to_datetime((await client.call(pb.RateLimitForResponse, request)).until_at_ms)
+        return proto_values.to_datetime(
+            (await client.call(pb.RateLimitForResponse, request)).until_at_ms
+        )
 
     async def _metrics(self, client: Client, since: Duration, step: Duration) -> list[MetricPoint]:
         start_ms = max(1, client.clock.now_ms() - durations.parse_ms(since))
@@ -335,7 +361,9 @@ def _to_info(queue: pb.Queue) -> QueueInfo:
     return QueueInfo(
         name=queue.queue,
         settings=queue_settings.from_message(queue.config),
-        counts={state: getattr(queue.counts, state) for state in queue.counts.DESCRIPTOR.fields_by_name},
+        counts={
+            state: getattr(queue.counts, state) for state in queue.counts.DESCRIPTOR.fields_by_name
+        },
         paused=queue.config.paused,
         pause_reason=queue.pause_reason,
         rate_limited_until=proto_values.to_datetime(queue.rate_limited_until_at_ms),
@@ -343,6 +371,8 @@ def _to_info(queue: pb.Queue) -> QueueInfo:
         workers=queue.connected_workers,
         groups=queue.group_count,
         blocked_groups=queue.blocked_group_count,
-        owner=Owner(queue.owner.kind, queue.owner.namespace, queue.owner.name) if queue.HasField("owner") else None,
+        owner=Owner(queue.owner.kind, queue.owner.namespace, queue.owner.name)
+        if queue.HasField("owner")
+        else None,
         revision=queue.revision,
     )

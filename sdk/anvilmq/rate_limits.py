@@ -18,8 +18,9 @@ class RateLimit(msgspec.Struct, frozen=True):
     """A limit of `max` job starts per `window`.
 
     Attributes:
-        strict: Never start more than `max` jobs in any period of that length. Otherwise, the limit is a token bucket
-            that refills evenly, so an idle queue can start almost twice as many. Group limits cannot be strict.
+        strict: Never start more than `max` jobs in any period of that length. Otherwise, the limit
+            is a token bucket that refills evenly, so an idle queue can start almost twice as many.
+            Group limits cannot be strict.
     """
 
     max: int
@@ -40,9 +41,13 @@ def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
     if limit is None or limit == "none":
         return types_pb2.RateLimit()
     if not isinstance(limit, RateLimit):
-        match = re.fullmatch(r"([0-9]+) */ *(?:(ms|[smhd])|([0-9].*?))(, *strict)?", option_values.text(limit))
+        match = re.fullmatch(
+            r"([0-9]+) */ *(?:(ms|[smhd])|([0-9].*?))(, *strict)?", option_values.text(limit)
+        )
         if match is None:
-            raise ValueError(f'expected a rate such as "10/s", "500/15m" or "100/m,strict", or "none", got {limit!r}')
+            raise ValueError(
+                f'expected a rate such as "10/s", "500/15m" or "100/m,strict", or "none", got {limit!r}'
+            )
         count, unit, window, strict = match.groups()
         limit = RateLimit(int(count), window or f"1{unit}", bool(strict))
     return types_pb2.RateLimit(
@@ -54,4 +59,8 @@ def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
 
 def from_message(message: types_pb2.RateLimit) -> RateLimit | None:
     """Convert a rate limit from protobuf. Return None if there is no limit."""
-    return RateLimit(message.max, timedelta(milliseconds=message.window_ms), message.strict) if message.max else None
+    return (
+        RateLimit(message.max, timedelta(milliseconds=message.window_ms), message.strict)
+        if message.max
+        else None
+    )

@@ -41,7 +41,8 @@ class TimingOptions(TypedDict, total=False):
     """Options that determine when a schedule fires. Set exactly one of `cron` and `every`.
 
     Attributes:
-        cron: A cron expression with five fields, or six with seconds first, or a macro such as `@daily`.
+        cron: A cron expression with five fields, or six with seconds first, or a macro such as
+            `@daily`.
         every: An interval of at least 100 ms, aligned to the Unix epoch.
         offset: How far to shift the alignment of `every`.
         time_zone: The IANA time zone for `cron`. Defaults to `Etc/UTC`.
@@ -65,21 +66,23 @@ class ScheduleOptions(TimingOptions, total=False):
     """Options for `Anvil.schedule`, in addition to `TimingOptions`.
 
     Attributes:
-        concurrency_policy: What to do if the previous run has not finished. "allow" (the default) starts another run,
-            "forbid" skips the new run, and "replace" cancels the previous run. "coalesce" skips the new run only if
-            an earlier one has not started.
-        catch_up: Which runs to start after they were missed during broker downtime: "latest" (the default), "none" or
-            "all".
-        max_catch_up_runs: The most runs that `catch_up="all"` starts, from 1 to 1,000. Defaults to 100.
+        concurrency_policy: What to do if the previous run has not finished. "allow" (the default)
+            starts another run, "forbid" skips the new run, and "replace" cancels the previous run.
+            "coalesce" skips the new run only if an earlier one has not started.
+        catch_up: Which runs to start after they were missed during broker downtime: "latest" (the
+            default), "none" or "all".
+        max_catch_up_runs: The most runs that `catch_up="all"` starts, from 1 to 1,000. Defaults to
+            100.
         starting_deadline: Skip runs that are overdue by more than this duration.
-        overdue_after: Report the scheduler as overdue if no run succeeds within this time of a tick. Defaults to the
-            schedule's interval, but at least an hour and at most a day.
-        latest_waits: Let only the latest tick wait, as a Kubernetes CronJob does. It replaces a run that has not
-            started, and with "forbid" it starts when the previous run has finished.
-        suspended: Whether the scheduler is paused. None keeps the stored value, so a deployment does not resume a
-            scheduler that was paused manually.
+        overdue_after: Report the scheduler as overdue if no run succeeds within this time of a
+            tick. Defaults to the schedule's interval, but at least an hour and at most a day.
+        latest_waits: Let only the latest tick wait, as a Kubernetes CronJob does. It replaces a run
+            that has not started, and with "forbid" it starts when the previous run has finished.
+        suspended: Whether the scheduler is paused. None keeps the stored value, so a deployment
+            does not resume a scheduler that was paused manually.
         description: A description of up to 1 KiB.
-        parameters: Values for the parameters of a stored template. They can contain placeholders such as `$(run.date)`.
+        parameters: Values for the parameters of a stored template. They can contain placeholders
+            such as `$(run.date)`.
         dry_run: Validate and return the scheduler without storing it.
     """
 
@@ -112,8 +115,10 @@ class BackfillOptions(TypedDict, total=False):
 
     Attributes:
         parallel: The number of runs to have in progress at a time, from 1 to 100. Defaults to 1.
-        run_key: A key of up to 80 bytes. Use a new one to repeat runs that were backfilled in the last 24 hours.
-        on_finish: Called with each run when it finishes. It runs on the I/O thread, so it must not block.
+        run_key: A key of up to 80 bytes. Use a new one to repeat runs that were backfilled in the
+            last 24 hours.
+        on_finish: Called with each run when it finishes. It runs on the I/O thread, so it must not
+            block.
         dry_run: Return the planned runs without starting them.
     """
 
@@ -142,8 +147,8 @@ class Scheduler(msgspec.Struct, frozen=True):
         job_name: The job's name. It is empty if the scheduler starts a flow.
         template: The flow template's name. It is empty if the scheduler adds a single job.
         owner: The Kubernetes resource that manages the scheduler, if any.
-        next_tick_at: The next fire time, without jitter. It is None if the scheduler is suspended, past its end time or
-            limit, or has a problem.
+        next_tick_at: The next fire time, without jitter. It is None if the scheduler is suspended,
+            past its end time or limit, or has a problem.
         last_tick_at: The most recent fire time.
         last_job_id: The ID of the most recent job.
         last_flow_id: The ID of the most recent flow.
@@ -153,12 +158,13 @@ class Scheduler(msgspec.Struct, frozen=True):
         consecutive_failures: The number of failed runs since the last success.
         overdue_at: The time from which the scheduler is overdue unless a run succeeds.
         run_count: The number of scheduled runs started.
-        skipped_count: The number of runs that the concurrency policy skipped or the broker rejected.
+        skipped_count: The number of runs that the concurrency policy skipped or the broker
+            rejected.
         missed_count: The number of runs dropped after downtime.
         problem_reason: Why the scheduler cannot fire, or an empty string.
         problem_message: A human-readable explanation of `problem_reason`.
-        outcome: What `Anvil.schedule` did, such as "created". It is "unchanged" if a response was lost and the request
-            was retried, and None in listings.
+        outcome: What `Anvil.schedule` did, such as "created". It is "unchanged" if a response was
+            lost and the request was retried, and None in listings.
     """
 
     name: str
@@ -217,13 +223,18 @@ class SchedulePreview(msgspec.Struct, frozen=True):
 
 
 async def upsert(
-    client: Client, name: str, spec: Spec[Any] | str, options: ScheduleOptions, root: types_pb2.FlowNode | None = None
+    client: Client,
+    name: str,
+    spec: Spec[Any] | str,
+    options: ScheduleOptions,
+    root: types_pb2.FlowNode | None = None,
 ) -> Scheduler:
     """Create or update a scheduler for a job, the name of a template, or a flow with the given root and first job."""
     dry_run = options.get("dry_run", False)
     if root is None or not isinstance(spec, Spec):
         return await _upsert(client, name, build_spec(spec, options), dry_run=dry_run)
-    # Check the scheduler with only one job first, so that a rejected call does not replace the stored flow.
+    # Check the scheduler with only one job first, so that a rejected call does not replace the
+    # stored flow.
     trial = build_spec(replace(spec, children={}), options)
     trial.job.queue = trial.job.queue or await flow_templates.find_queue(client, root)
     checked = await _upsert(client, name, trial, dry_run=True)
@@ -232,13 +243,19 @@ async def upsert(
     if dry_run and changed:
         return replace(checked, queue="", job_name="", template=template)
     stored = await _upsert(client, name, build_spec(template, options), dry_run=dry_run)
-    return replace(stored, outcome="updated") if changed and stored.outcome == "unchanged" else stored
+    return (
+        replace(stored, outcome="updated") if changed and stored.outcome == "unchanged" else stored
+    )
 
 
 async def _upsert(client: Client, name: str, spec: pb.SchedulerSpec, *, dry_run: bool) -> Scheduler:
-    request = pb.UpsertSchedulerRequest(scheduler=pb.Scheduler(name=name, spec=spec), dry_run=dry_run)
+    request = pb.UpsertSchedulerRequest(
+        scheduler=pb.Scheduler(name=name, spec=spec), dry_run=dry_run
+    )
     response = await client.call(pb.UpsertSchedulerResponse, request)
-    outcome = cast("UpsertOutcome", proto_values.enum_name(types_pb2.UpsertOutcome, response.outcome))
+    outcome = cast(
+        "UpsertOutcome", proto_values.enum_name(types_pb2.UpsertOutcome, response.outcome)
+    )
     return read(response.scheduler, outcome)
 
 
@@ -251,7 +268,9 @@ async def list_all(client: Client, prefix: str, queue: str) -> list[Scheduler]:
 
 async def delete(client: Client, name: str) -> bool:
     """Delete a scheduler and return whether it existed."""
-    response = await client.call(pb.DeleteSchedulerResponse, pb.DeleteSchedulerRequest(name=name, allow_missing=True))
+    response = await client.call(
+        pb.DeleteSchedulerResponse, pb.DeleteSchedulerRequest(name=name, allow_missing=True)
+    )
     await scheduled_flows.delete(client, name)
     return response.deleted
 
@@ -261,7 +280,11 @@ async def prune(client: Client, prefix: str, keep: Collection[str]) -> list[str]
     if isinstance(keep, str):
         raise TypeError(f"keep must be a list of names, such as [{keep!r}]")
     kept, stored = set(keep), await list_all(client, option_values.text(prefix), "")
-    names = [scheduler.name for scheduler in stored if scheduler.owner is None and scheduler.name not in kept]
+    names = [
+        scheduler.name
+        for scheduler in stored
+        if scheduler.owner is None and scheduler.name not in kept
+    ]
     for name in names:
         await delete(client, name)
     return names
@@ -273,8 +296,11 @@ async def trigger(client: Client, name: str, run_key: str | None) -> tuple[types
     # Generate a key if there is none, so that a retry cannot start a second run.
     request = pb.TriggerSchedulerRequest(name=name, run_key=run_key or secrets.token_hex(16))
     response = await client.call(pb.TriggerSchedulerResponse, request)
-    # A generated key can only match this call's own earlier request, which does not count as an existing run.
-    return await get_job(client, response.job_id or response.flow_id), response.existing and run_key is not None
+    # A generated key can only match this call's own earlier request, which does not count as an
+    # existing run.
+    return await get_job(
+        client, response.job_id or response.flow_id
+    ), response.existing and run_key is not None
 
 
 async def backfill(
@@ -291,14 +317,22 @@ async def backfill(
     except (TypeError, ValueError) as error:
         raise option_values.option_error("parallel", error) from error
     runner = backfilling.Backfill(name, parallel, options.get("run_key") or "")
-    scheduler = (await client.call(pb.GetSchedulerResponse, pb.GetSchedulerRequest(name=name))).scheduler
+    scheduler = (
+        await client.call(pb.GetSchedulerResponse, pb.GetSchedulerRequest(name=name))
+    ).scheduler
     fetch_preview = partial(client.call, pb.PreviewScheduleResponse)
-    planned = await backfilling.plan(fetch_preview, scheduler.spec.schedule, start, end, client.clock.now_ms())
+    planned = await backfilling.plan(
+        fetch_preview, scheduler.spec.schedule, start, end, client.clock.now_ms()
+    )
     if options.get("dry_run"):
         return planned
-    await features.check(client.transport(), pb.TriggerSchedulerRequest(tick_at_ms=client.clock.now_ms()), CALL_S)
+    await features.check(
+        client.transport(), pb.TriggerSchedulerRequest(tick_at_ms=client.clock.now_ms()), CALL_S
+    )
     start_run = partial(client.send, pb.TriggerSchedulerResponse, timeout_s=_OUTAGE_S)
-    return await runner.run(planned, start_run, partial(_wait, client), options.get("on_finish") or (lambda _: None))
+    return await runner.run(
+        planned, start_run, partial(_wait, client), options.get("on_finish") or (lambda _: None)
+    )
 
 
 async def _wait(client: Client, job_id: str) -> types_pb2.Job:
@@ -325,7 +359,9 @@ def build_spec(spec: Spec[Any] | str, options: ScheduleOptions) -> pb.SchedulerS
     message, parameters = pb.SchedulerSpec(), options.get("parameters")
     if isinstance(spec, str):
         message.flow.template = spec
-        message.flow.parameters_json = msgspec.json.encode(dict(parameters)).decode() if parameters else ""
+        message.flow.parameters_json = (
+            msgspec.json.encode(dict(parameters)).decode() if parameters else ""
+        )
     elif not isinstance(spec, Spec):
         raise not_a_spec_error(spec, "schedule requires a Spec")
     elif parameters is not None:
@@ -342,7 +378,9 @@ def build_schedule(options: TimingOptions) -> pb.Schedule:
     """Validate timing options and convert them to a `Schedule` message."""
     cron, every = options.get("cron"), options.get("every")
     if cron is None and every is None:
-        raise TypeError('a schedule needs either cron, such as cron="0 2 * * *", or every, such as every="5m"')
+        raise TypeError(
+            'a schedule needs either cron, such as cron="0 2 * * *", or every, such as every="5m"'
+        )
     if cron is not None and every is not None:
         raise TypeError(f"set only one of cron and every, got {cron=} and {every=}")
     message = pb.Schedule()
@@ -369,8 +407,12 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         concurrency_policy=proto_values.enum_name(pb.ConcurrencyPolicy, spec.concurrency_policy),
         catch_up=proto_values.enum_name(pb.CatchUpPolicy, spec.catch_up),
         max_catch_up_runs=spec.max_catch_up_runs,
-        starting_deadline=timedelta(milliseconds=spec.starting_deadline_ms) if spec.starting_deadline_ms else None,
-        overdue_after=timedelta(milliseconds=spec.overdue_after_ms) if spec.overdue_after_ms else None,
+        starting_deadline=timedelta(milliseconds=spec.starting_deadline_ms)
+        if spec.starting_deadline_ms
+        else None,
+        overdue_after=timedelta(milliseconds=spec.overdue_after_ms)
+        if spec.overdue_after_ms
+        else None,
         latest_waits=spec.latest_waits,
         overdue_at=proto_values.to_datetime(message.health.overdue_at_ms),
         suspended=spec.suspended,
@@ -380,7 +422,9 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         next_tick_at=proto_values.to_datetime(message.next_tick_at_ms),
         last_tick_at=proto_values.to_datetime(message.last_tick_at_ms),
         last_job_id=message.last_job_id or None,
-        last_state=proto_values.enum_name(types_pb2.JobState, message.last_state) if message.last_state else None,
+        last_state=proto_values.enum_name(types_pb2.JobState, message.last_state)
+        if message.last_state
+        else None,
         last_result=proto_values.enum_name(types_pb2.JobState, message.health.last_result)
         if message.health.last_result
         else None,

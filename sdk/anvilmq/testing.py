@@ -7,8 +7,8 @@
             await env.advance("31s")  # The lease expires and the job runs again.
             assert await handle.result() == ...
 
-`env_sync` is the same environment for tests that are not async. Both require the `broker` extra. To call a handler
-without a broker, use `Job.stub`.
+`env_sync` is the same environment for tests that are not async. Both require the `broker` extra. To
+call a handler without a broker, use `Job.stub`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,18 @@ from anvilmq.worker import Pool, Worker
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from anvilmq_proto.v1 import types_pb2 as types
 
-__all__ = ["Env", "Reports", "Stub", "StubCall", "StubRequest", "SyncEnv", "env", "env_sync", "fixture", "reports"]
+__all__ = [
+    "Env",
+    "Reports",
+    "Stub",
+    "StubCall",
+    "StubRequest",
+    "SyncEnv",
+    "env",
+    "env_sync",
+    "fixture",
+    "reports",
+]
 
 START_MS: Final = 1_800_000_000_000
 """2027-01-15 08:00 UTC, for tests that need a fixed `start`."""
@@ -75,15 +86,15 @@ def env(
 
     Args:
         app: The app to connect to the test broker. Without one, use `Env.app`.
-        concurrency: The number of jobs that the worker runs at once, across all of the app's queues. It does not
-            limit the stubs of pods and requests.
+        concurrency: The number of jobs that the worker runs at once, across all of the app's
+            queues. It does not limit the stubs of pods and requests.
         work: Whether to start a worker. If false, jobs stay queued.
         seed: The random seed, which makes jitter reproducible.
-        start: The time at which the clock starts, with a time zone. Defaults to the current time, which freezegun or
-            time-machine may have set.
-        manifests: Files or directories with FlowTemplates, JobSchedulers, Queues, WorkerPools, Secrets and ConfigMaps.
-            Each of their pods and requests needs a stub, because a test starts no container and sends no request.
-            FlowRuns are not started.
+        start: The time at which the clock starts, with a time zone. Defaults to the current time,
+            which freezegun or time-machine may have set.
+        manifests: Files or directories with FlowTemplates, JobSchedulers, Queues, WorkerPools,
+            Secrets and ConfigMaps. Each of their pods and requests needs a stub, because a test
+            starts no container and sends no request. FlowRuns are not started.
 
     Returns:
         An async context manager. The app's previous connection is restored on exit.
@@ -108,7 +119,9 @@ def env_sync(
     Returns:
         A context manager. The app's previous connection is restored on exit.
     """
-    return SyncEnv(Env(app, concurrency=concurrency, work=work, seed=seed, start=start, manifests=manifests))
+    return SyncEnv(
+        Env(app, concurrency=concurrency, work=work, seed=seed, start=start, manifests=manifests)
+    )
 
 
 def fixture(
@@ -122,13 +135,15 @@ def fixture(
 ) -> object:
     """Create a pytest fixture that gives each test a new `SyncEnv`. It takes the same arguments as `env`.
 
-    Assign the result to a variable in `conftest.py`, such as `anvil = testing.fixture(app)`. The variable's name is the
-    fixture's name.
+    Assign the result to a variable in `conftest.py`, such as `anvil = testing.fixture(app)`. The
+    variable's name is the fixture's name.
     """
     import pytest
 
     def environment() -> Iterator[SyncEnv]:
-        with env_sync(app, concurrency=concurrency, work=work, seed=seed, start=start, manifests=manifests) as started:
+        with env_sync(
+            app, concurrency=concurrency, work=work, seed=seed, start=start, manifests=manifests
+        ) as started:
             yield started
 
     return pytest.fixture(environment)
@@ -156,8 +171,8 @@ def _current_time() -> datetime:
 class Env:
     """A broker and worker that run on the test's event loop. Create one with `env`.
 
-    Time passes only when you call `advance`. Waiting for the result of a job that is not yet due raises RuntimeError
-    after one idle second instead of hanging.
+    Time passes only when you call `advance`. Waiting for the result of a job that is not yet due
+    raises RuntimeError after one idle second instead of hanging.
     """
 
     def __init__(
@@ -171,10 +186,14 @@ class Env:
         manifests: Paths = (),
     ) -> None:
         if start is not None and (not isinstance(start, datetime) or start.utcoffset() is None):
-            raise ValueError(f"start must be a datetime with a time zone, such as datetime.now(UTC), got {start!r}")
+            raise ValueError(
+                f"start must be a datetime with a time zone, such as datetime.now(UTC), got {start!r}"
+            )
         self._start = start
         self.app = Anvil() if app is None else app
-        self._worker_app = self.app  # With manifests, this becomes a copy in which stubs replace some handlers.
+        self._worker_app = (
+            self.app
+        )  # With manifests, this becomes a copy in which stubs replace some handlers.
         self._manifests = StubbedManifests(manifests) if manifests else None
         self._should_run_stubs = work
         self._stub_worker: Worker | None = None
@@ -194,7 +213,9 @@ class Env:
         self._create_io: Callable[[Clock], EnvIo] = EnvIo
 
     def __enter__(self) -> NoReturn:
-        raise TypeError("testing.env requires `async with`. In a test that is not async, use testing.env_sync.")
+        raise TypeError(
+            "testing.env requires `async with`. In a test that is not async, use testing.env_sync."
+        )
 
     def __exit__(self, *exc_info: object) -> None: ...
 
@@ -203,7 +224,9 @@ class Env:
         from anvilmq_broker.app import inproc
 
         self._loop = asyncio.get_running_loop()
-        self._clock = ManualClock(start_ms=round((self._start or _current_time()).timestamp() * 1_000))
+        self._clock = ManualClock(
+            start_ms=round((self._start or _current_time()).timestamp() * 1_000)
+        )
         self._engine_clock = EngineClock(self._clock)
         self._broker, self._engine = inproc.in_memory(
             self._engine_clock, self._clock, draw=random.Random(self._seed).randbytes
@@ -212,9 +235,13 @@ class Env:
         self._io = self._create_io(self._clock)
         # This in-process connection to the broker raises an error if a wait can never end.
         self._loopback = _DeadlockDetector(self._broker, self._running_jobs, self._progress_marker)
-        # Zero jitter makes the SDK reconnect immediately, without the test having to advance the clock.
-        self._client = Client(Settings(address="testing:1"), self._io, lambda: self._loopback, rng=lambda: 0.0)
-        # Send every bulk add as a unary call, so that `lose_answer("AddJobBulk")` can drop its response.
+        # Zero jitter makes the SDK reconnect immediately, without the test having to advance the
+        # clock.
+        self._client = Client(
+            Settings(address="testing:1"), self._io, lambda: self._loopback, rng=lambda: 0.0
+        )
+        # Send every bulk add as a unary call, so that `lose_answer("AddJobBulk")` can drop its
+        # response.
         self._client.lanes.may_stream = False
         # Keep this client even if the tested code closes the app, as a FastAPI lifespan does.
         # Otherwise the next call would connect to a real broker.
@@ -244,10 +271,14 @@ class Env:
         # Reset the count of attempts, or the shutdown could report earlier ones as an endless loop.
         self._runs.clear()
         if self._manifests is not None:
-            await self._run_ready_callbacks()  # Let due steps start, so that a missing stub is noticed.
+            await (
+                self._run_ready_callbacks()
+            )  # Let due steps start, so that a missing stub is noticed.
         self._gate_opener.cancel()
         await asyncio.wait([self._gate_opener])
-        await asyncio.gather(*self._crash_tasks)  # Let any crash from `crash_worker` finish restarting the worker.
+        await asyncio.gather(
+            *self._crash_tasks
+        )  # Let any crash from `crash_worker` finish restarting the worker.
         try:
             await self._run_advancing_clock(self._shut_down())
         finally:
@@ -279,11 +310,13 @@ class Env:
     async def run_until_idle(self) -> None:
         """Run jobs until nothing more can happen without advancing the clock.
 
-        This waits for running handlers, until none has finished for five seconds of real time. It does not wait for an
-        async handler that is in a longer sleep, or that awaits another job or an `asyncio.Event` of its own.
+        This waits for running handlers, until none has finished for five seconds of real time. It
+        does not wait for an async handler that is in a longer sleep, or that awaits another job or
+        an `asyncio.Event` of its own.
 
         Raises:
-            RuntimeError: Jobs never stop running, for example because a handler keeps adding its own job.
+            RuntimeError: Jobs never stop running, for example because a handler keeps adding its
+                own job.
         """
         self._runs.clear()
         async with self._running_jobs():
@@ -301,14 +334,16 @@ class Env:
     ) -> Stub:
         """Replace the pod, the request or the handler of a step in the manifests.
 
-        A step that has neither a stub nor a handler in the app makes `advance`, a wait for a result, or the end of the
-        test raise RuntimeError. A name takes precedence over a pattern, and otherwise the latest stub applies.
+        A step that has neither a stub nor a handler in the app makes `advance`, a wait for a
+        result, or the end of the test raise RuntimeError. A name takes precedence over a pattern,
+        and otherwise the latest stub applies.
 
         Args:
-            step: A step's path, such as "load", "load.0" for one item, or "build.push" inside a nested template. It
-                can also be a pattern such as "*", or the name of a scheduler or a job.
-            function: Returns the result for a call, and can be async. An exception fails the attempt, except that an
-                AssertionError fails the test.
+            step: A step's path, such as "load", "load.0" for one item, or "build.push" inside a
+                nested template. It can also be a pattern such as "*", or the name of a scheduler or
+                a job.
+            function: Returns the result for a call, and can be async. An exception fails the
+                attempt, except that an AssertionError fails the test.
             result: The step's result. It passes through the limits of the step's `resultFrom`.
             error: Fail each attempt with this message.
             exit_code: The exit code of a pod that fails.
@@ -327,22 +362,31 @@ class Env:
         if not 1 <= exit_code <= 255:
             raise ValueError(f"exit_code must be from 1 to 255, got {exit_code}")
         if self._manifests is None:
-            raise ValueError("only the steps of manifests can be stubbed; pass manifests= to the environment")
+            raise ValueError(
+                "only the steps of manifests can be stubbed; pass manifests= to the environment"
+            )
         duration_s = durations.parse_s(duration)
-        stub = Stub(step, result=result, error=error, exit_code=exit_code, duration_s=duration_s, function=function)
+        stub = Stub(
+            step,
+            result=result,
+            error=error,
+            exit_code=exit_code,
+            duration_s=duration_s,
+            function=function,
+        )
         self._manifests.add_stub(stub)
         return stub
 
     def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
         """Crash the worker during a job's next attempt and start a replacement.
 
-        The job runs again after its lease expires. The worker's other handlers are cancelled without reporting a
-        result.
+        The job runs again after its lease expires. The worker's other handlers are cancelled
+        without reporting a result.
 
         Args:
             on: The job that triggers the crash.
-            at: "start" crashes before the handler runs. "end" crashes after it returns but before the result is
-                reported.
+            at: "start" crashes before the handler runs. "end" crashes after it returns but before
+                the result is reported.
         """
         handler = on.fn
 
@@ -370,7 +414,9 @@ class Env:
         """
         self._loopback.lose_answer(method)
 
-    async def jobs(self, of: JobDef[Any, Any] | str | None = None, *, state: State | None = None) -> list[types.Job]:
+    async def jobs(
+        self, of: JobDef[Any, Any] | str | None = None, *, state: State | None = None
+    ) -> list[types.Job]:
         """List the jobs stored in the broker.
 
         Args:
@@ -378,8 +424,8 @@ class Env:
             state: A state to filter by.
 
         Returns:
-            Protobuf `Job` messages with their payloads, oldest first. `JobRef.jobs` and `Queue.jobs` return typed
-            details instead.
+            Protobuf `Job` messages with their payloads, oldest first. `JobRef.jobs` and
+            `Queue.jobs` return typed details instead.
         """
         filter_ = wire.JobFilter()
         if isinstance(of, str):
@@ -387,7 +433,9 @@ class Env:
         elif of is not None:
             filter_.queue, filter_.name = of.queue, of.name
         if state is not None:
-            filter_.states.append(cast("types.JobState", types.JobState.Value(f"JOB_STATE_{state.upper()}")))
+            filter_.states.append(
+                cast("types.JobState", types.JobState.Value(f"JOB_STATE_{state.upper()}"))
+            )
         request = wire.ListJobsRequest(filter=filter_, oldest_first=True, view=types.JOB_VIEW_FULL)
         pages = all_pages(request, lambda: Admin(self._loopback).list_jobs(request))
         return [job async for page in pages for job in page.jobs]
@@ -405,8 +453,8 @@ class Env:
     async def _start_manifests(self) -> None:
         """Apply the manifests to the broker, and start a second worker for the steps that the tested app does not handle.
 
-        That worker runs `runner_app`, whose handlers call the stubs. The main worker gets a copy of the tested app, in
-        which stubs replace the handlers that they match.
+        That worker runs `runner_app`, whose handlers call the stubs. The main worker gets a copy of
+        the tested app, in which stubs replace the handlers that they match.
         """
         if self._manifests is None:
             return
@@ -422,7 +470,11 @@ class Env:
             self._manifests.raise_mistake()
 
     def _runtimes(self) -> list[WorkerRuntime]:
-        return [worker.runtime for worker in (self._worker, self._stub_worker) if worker and worker.runtime]
+        return [
+            worker.runtime
+            for worker in (self._worker, self._stub_worker)
+            if worker and worker.runtime
+        ]
 
     async def _start_worker(self) -> None:
         """Start the worker that runs the tested app's handlers."""
@@ -432,10 +484,11 @@ class Env:
             self._worker_app,
             queues=[job.queue for job in self.app.registry],
             concurrency=self._concurrency,
-            # Under SyncEnv, the queues of sync handlers get their own pool. The gate pauses that pool, except while the
-            # test waits for jobs.
+            # Under SyncEnv, the queues of sync handlers get their own pool. The gate pauses that
+            # pool, except while the test waits for jobs.
             pools=[Pool(self._gate.queues, self._concurrency)] if self._gate.queues else (),
-            # A prefetched job is leased before it starts, so `_unfinished` would mistake it for a running one.
+            # A prefetched job is leased before it starts, so `_unfinished` would mistake it for a
+            # running one.
             prefetch=0,
             observers=[self],
         )
@@ -461,7 +514,11 @@ class Env:
     async def _is_waiting(self, job: JobDef[Any, Any]) -> bool:
         filter_ = wire.JobFilter(queue=job.queue, name=job.name, states=[types.JOB_STATE_WAITING])
         return bool(
-            (await Admin(Loopback(self._broker)).list_jobs(wire.ListJobsRequest(filter=filter_, page_size=1))).jobs
+            (
+                await Admin(Loopback(self._broker)).list_jobs(
+                    wire.ListJobsRequest(filter=filter_, page_size=1)
+                )
+            ).jobs
         )
 
     async def _wait_idle(self, waits: HandlerWaits) -> None:
@@ -499,7 +556,9 @@ class Env:
                 if idle_in_a_row > idle_limit:
                     return
                 self._check_runaway()  # This raises if a job keeps running without time passing.
-        raise RuntimeError(f"the event loop never became idle. Handler runs so far: {dict(self._runs)}")
+        raise RuntimeError(
+            f"the event loop never became idle. Handler runs so far: {dict(self._runs)}"
+        )
 
     def _check_runaway(self) -> None:
         for name, runs in self._runs.most_common(1):
@@ -511,7 +570,8 @@ class Env:
     def _progress_marker(self) -> object:
         """Return a value that changes when the clock advances or a handler finishes, to detect a deadlock.
 
-        Return None if there can be no deadlock, because a running handler may still finish without the clock advancing.
+        Return None if there can be no deadlock, because a running handler may still finish without
+        the clock advancing.
         """
         for runtime in self._runtimes():
             if not all(map(waits_for_clock, runtime.dispatcher.running())):
@@ -529,8 +589,11 @@ class Env:
         attempts: set[Attempt] = set()
         for runtime in self._runtimes():
             attempts.update(runtime.dispatcher.running())
-            # An attempt leaves `running()` shortly before its lease is marked as `settling` (being reported).
-            attempts.update(lease.owner for lease in runtime.session.leases.held() if not lease.settling)
+            # An attempt leaves `running()` shortly before its lease is marked as `settling` (being
+            # reported).
+            attempts.update(
+                lease.owner for lease in runtime.session.leases.held() if not lease.settling
+            )
         return attempts
 
     def _crash(self) -> None:
@@ -562,9 +625,10 @@ class Env:
 class SyncEnv:
     """A blocking version of `Env`, whose broker runs in a background thread. Create one with `env_sync`.
 
-    The jobs of sync handlers stay in the queue until `run_until_idle`, `advance` or a wait for a result. They then run
-    on the test's own thread, so they see the test's database transaction. If another thread waits for a result, they
-    run in worker threads. Async handlers run in the background thread as soon as they are due.
+    The jobs of sync handlers stay in the queue until `run_until_idle`, `advance` or a wait for a
+    result. They then run on the test's own thread, so they see the test's database transaction. If
+    another thread waits for a result, they run in worker threads. Async handlers run in the
+    background thread as soon as they are due.
     """
 
     def __init__(self, environment: Env) -> None:
@@ -573,14 +637,18 @@ class SyncEnv:
 
     def __enter__(self) -> Self:
         if threads.running_loop():
-            raise RuntimeError("env_sync() blocks the running event loop. Use `async with testing.env(app)` instead.")
+            raise RuntimeError(
+                "env_sync() blocks the running event loop. Use `async with testing.env(app)` instead."
+            )
         # Run sync handlers on this thread, and pause their queues until the test waits for jobs.
         self._env._create_io = functools.partial(BlockingEnvIo, threading.get_ident())  # noqa: SLF001
         self._env._gate = ClaimGate(list(self.app.registry) if self._env._should_run_app else ())  # noqa: SLF001
         with contextlib.ExitStack() as stack:
             loop = stack.enter_context(background_loop())
             asyncio.run_coroutine_threadsafe(self._env.__aenter__(), loop).result()
-            stack.callback(lambda: asyncio.run_coroutine_threadsafe(self._env.__aexit__(), loop).result())
+            stack.callback(
+                lambda: asyncio.run_coroutine_threadsafe(self._env.__aexit__(), loop).result()
+            )
             self._cleanup = stack.pop_all()  # Startup succeeded, so leave the clean-up to __exit__.
         return self
 
@@ -611,7 +679,9 @@ class SyncEnv:
         duration: Duration = "0s",
     ) -> Stub:
         """Replace the pod, the request or the handler of a step in the manifests. See `Env.stub`."""
-        return self._env.stub(step, function, result=result, error=error, exit_code=exit_code, duration=duration)
+        return self._env.stub(
+            step, function, result=result, error=error, exit_code=exit_code, duration=duration
+        )
 
     def crash_worker(self, *, on: JobDef[Any, Any], at: Literal["start", "end"] = "start") -> None:
         """Crash the worker during a job's next attempt. See `Env.crash_worker`."""
@@ -680,8 +750,14 @@ class _DeadlockDetector(Loopback):
 
     async def _describe_deadlock(self, job_id: str) -> str:
         job = (await Admin(self).get_job(wire.GetJobRequest(job_id=job_id))).job
-        due = f" until {datetime.fromtimestamp(job.due_at_ms / 1_000, UTC):%H:%M:%S}" if job.due_at_ms else ""
-        remedy = 'The test clock is frozen, so call `env.advance("...")` before waiting for the result.'
+        due = (
+            f" until {datetime.fromtimestamp(job.due_at_ms / 1_000, UTC):%H:%M:%S}"
+            if job.due_at_ms
+            else ""
+        )
+        remedy = (
+            'The test clock is frozen, so call `env.advance("...")` before waiting for the result.'
+        )
         if signals := [wait.signal for wait in job.wait.checkpoints if wait.signal]:
             remedy = f"It is waiting for the signal {signals[0]!r}, so call `handle.signal({signals[0]!r})` first."
         elif messages := [name for wait in job.wait.checkpoints for name in wait.signals]:

@@ -60,8 +60,9 @@ class Pool(msgspec.Struct, frozen=True):
     Attributes:
         queues: From 1 to 64 queue names. A queue can belong to only one pool.
         concurrency: The maximum number of jobs that run at once.
-        detached: Whether the work runs outside the worker, as pods do. This tells the broker that the jobs did not cause
-            the worker's crashes, so that it restarts them together, and up to 100 times.
+        detached: Whether the work runs outside the worker, as pods do. This tells the broker that
+            the jobs did not cause the worker's crashes, so that it restarts them together, and up
+            to 100 times.
     """
 
     queues: tuple[str, ...]
@@ -78,35 +79,41 @@ class Pool(msgspec.Struct, frozen=True):
 class Worker:
     """Receives jobs from the broker and runs their handlers.
 
-    Use `async with app.worker()` inside an existing service, or `run` in a dedicated process. Leaving the block shuts
-    the worker down gracefully.
+    Use `async with app.worker()` inside an existing service, or `run` in a dedicated process.
+    Leaving the block shuts the worker down gracefully.
 
-    Async handlers run on the event loop that starts the worker, and sync handlers run in threads. A separate thread
-    renews leases, so a blocking handler does not lose its job unless it holds the GIL. Use process isolation for
-    handlers that do.
+    Async handlers run on the event loop that starts the worker, and sync handlers run in threads. A
+    separate thread renews leases, so a blocking handler does not lose its job unless it holds the
+    GIL. Use process isolation for handlers that do.
 
     Args:
         app: The app whose handlers to run.
-        queues: The queues that share the `concurrency` limit. If neither `queues` nor `pools` is set, the worker serves
-            all of the app's queues.
+        queues: The queues that share the `concurrency` limit. If neither `queues` nor `pools` is
+            set, the worker serves all of the app's queues.
         concurrency: The maximum number of jobs from `queues` that run at once.
-        pools: Separate limits for specific queues, as a mapping such as `{"pdf": 2}` or a list of `Pool` objects.
-        prefetch: The maximum number of extra jobs to buffer per pool. None adapts to the workload, and 0 disables
-            prefetching.
+        pools: Separate limits for specific queues, as a mapping such as `{"pdf": 2}` or a list of
+            `Pool` objects.
+        prefetch: The maximum number of extra jobs to buffer per pool. None adapts to the workload,
+            and 0 disables prefetching.
         name: The name shown by `anvilmq worker list`.
-        grace: The shutdown grace period. Defaults to `ANVILMQ_GRACE`, or 25 seconds if that is unset.
-        http: The `host:port` on which to serve `/healthz`, `/readyz` and `/metrics`. Disabled by default.
+        grace: The shutdown grace period. Defaults to `ANVILMQ_GRACE`, or 25 seconds if that is
+            unset.
+        http: The `host:port` on which to serve `/healthz`, `/readyz` and `/metrics`. Disabled by
+            default.
         observers: Objects whose `ended` method is called after each attempt.
-        isolation: "process" runs handlers in child processes, which the worker kills on a timeout or cancellation. A
-            job's own `isolation` setting takes precedence.
-        import_path: The `module:variable` from which child processes import the app. It is detected by default.
-        max_jobs: Shut down after this many attempts. Running jobs finish first, however long they take.
-        max_memory: Shut down in the same way when resident memory exceeds this size, in bytes or as a string such as
-            "512Mi". A child process that exceeds it is replaced after its job.
-        max_hung: How many handlers can keep running after a timeout or a lost lease without counting toward
-            `concurrency`. `/healthz` fails while there are more.
+        isolation: "process" runs handlers in child processes, which the worker kills on a timeout
+            or cancellation. A job's own `isolation` setting takes precedence.
+        import_path: The `module:variable` from which child processes import the app. It is detected
+            by default.
+        max_jobs: Shut down after this many attempts. Running jobs finish first, however long they
+            take.
+        max_memory: Shut down in the same way when resident memory exceeds this size, in bytes or as
+            a string such as "512Mi". A child process that exceeds it is replaced after its job.
+        max_hung: How many handlers can keep running after a timeout or a lost lease without
+            counting toward `concurrency`. `/healthz` fails while there are more.
         max_jobs_per_child: Replace a child process after this many attempts.
-        max_memory_per_child: Replace a child process after a job if it exceeds this size. Defaults to `max_memory`.
+        max_memory_per_child: Replace a child process after a job if it exceeds this size. Defaults
+            to `max_memory`.
 
     Raises:
         ValueError: There are no queues to serve, or a limit is out of range.
@@ -143,9 +150,13 @@ class Worker:
         check_isolation(isolation)
         self._recycling = Recycling(max_jobs, _bytes("max_memory", max_memory))
         self._child_jobs = max_jobs_per_child
-        self._child_memory = _bytes("max_memory_per_child", max_memory_per_child) or self._recycling.max_memory
+        self._child_memory = (
+            _bytes("max_memory_per_child", max_memory_per_child) or self._recycling.max_memory
+        )
         self.id = _new_worker_id()
-        self.pools = _pools(queues or ([] if pools else [job.queue for job in app.registry]), concurrency, pools)
+        self.pools = _pools(
+            queues or ([] if pools else [job.queue for job in app.registry]), concurrency, pools
+        )
         self._app = app
         self._prefetch = prefetch
         self._name = name
@@ -187,7 +198,8 @@ class Worker:
         try:
             runtime = self._create_runtime()
             if (processes := self._processes) is not None:
-                # Jobs that are released at shutdown must stop running, even if the event loop is blocked.
+                # Jobs that are released at shutdown must stop running, even if the event loop is
+                # blocked.
                 runtime.dispatcher.finished.add_done_callback(lambda _: processes.abort())
                 await processes.start()
             self._start_relays()
@@ -233,7 +245,9 @@ class Worker:
         self._check_queues(served)
         for job in self._app.registry:
             if job.queue in served:
-                _ = job.payload_type  # Report unresolvable annotations now instead of on every attempt.
+                _ = (
+                    job.payload_type
+                )  # Report unresolvable annotations now instead of on every attempt.
         return [
             Slots(number, pool.queues, pool.concurrency, self._prefetch, detached=pool.detached)
             for number, pool in enumerate(self.pools, start=1)
@@ -271,9 +285,10 @@ class Worker:
     async def stop(self, *, grace: Duration | None = None) -> None:
         """Shut down gracefully. It is safe to call this more than once.
 
-        The worker stops accepting jobs and lets running handlers finish. It cancels the remaining handlers when a fifth
-        of the grace period, or at most 5 seconds, is left. When the period ends, it returns unfinished jobs to the
-        queue and waits up to 4 more seconds for the broker to confirm. It then runs the shutdown hooks.
+        The worker stops accepting jobs and lets running handlers finish. It cancels the remaining
+        handlers when a fifth of the grace period, or at most 5 seconds, is left. When the period
+        ends, it returns unfinished jobs to the queue and waits up to 4 more seconds for the broker
+        to confirm. It then runs the shutdown hooks.
 
         Args:
             grace: The grace period. Defaults to the worker's `grace` setting.
@@ -286,8 +301,10 @@ class Worker:
         """Wait until the worker has shut down.
 
         Raises:
-            RuntimeError: The worker has not been started, or it stopped because one of its lifespans ended.
-            AnvilError: The worker stopped because of an unrecoverable error, such as an invalid token.
+            RuntimeError: The worker has not been started, or it stopped because one of its
+                lifespans ended.
+            AnvilError: The worker stopped because of an unrecoverable error, such as an invalid
+                token.
         """
         if self.runtime is None:
             raise RuntimeError("this worker has not been started")
@@ -328,9 +345,9 @@ class Worker:
     def run(self) -> None:
         """Run the worker on a new event loop until it shuts down, then close the app.
 
-        SIGTERM, SIGINT or a drain request from the broker starts the shutdown. Signals are handled only if you call
-        this in the main thread. If a handler is still blocking the loop one second after shutdown, the process exits
-        with code 0, or with code 1 if a lifespan has ended.
+        SIGTERM, SIGINT or a drain request from the broker starts the shutdown. Signals are handled
+        only if you call this in the main thread. If a handler is still blocking the loop one second
+        after shutdown, the process exits with code 0, or with code 1 if a lifespan has ended.
 
         Raises:
             RuntimeError: The worker stopped because one of its lifespans ended.
@@ -344,9 +361,11 @@ class Worker:
             asyncio.set_event_loop(None)
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
-        # The worker has no task on this loop while jobs run, so a handler that cancels all tasks cannot stop it.
+        # The worker has no task on this loop while jobs run, so a handler that cancels all tasks
+        # cannot stop it.
         context = contextvars.copy_context()
-        # Signals keep their usual effect during preparation, so that a slow startup can be interrupted.
+        # Signals keep their usual effect during preparation, so that a slow startup can be
+        # interrupted.
         runtime = loop.run_until_complete(loop.create_task(self._prepare(), context=context))
         with signals.on_shutdown_signal(runtime.drain):
             try:
@@ -354,7 +373,9 @@ class Worker:
                 self.runtime = runtime
                 self._wait_and_ensure_exit(loop, runtime)
             finally:
-                event_loop.run_until_done(closing := loop.create_task(self._close(), context=context))
+                event_loop.run_until_done(
+                    closing := loop.create_task(self._close(), context=context)
+                )
                 closing.result()
         self._check_lifespans()
 
@@ -363,7 +384,9 @@ class Worker:
             await self.stop()
             await self._clean_up()
 
-    def _wait_and_ensure_exit(self, loop: asyncio.AbstractEventLoop, runtime: WorkerRuntime) -> None:
+    def _wait_and_ensure_exit(
+        self, loop: asyncio.AbstractEventLoop, runtime: WorkerRuntime
+    ) -> None:
         client, ended = self._app.client, threading.Event()
 
         def end_process() -> None:
@@ -376,21 +399,29 @@ class Worker:
 
         runtime.dispatcher.finished.add_done_callback(on_stopped)
         try:
-            event_loop.run_until_done(finished := asyncio.wrap_future(runtime.dispatcher.finished, loop=loop))
+            event_loop.run_until_done(
+                finished := asyncio.wrap_future(runtime.dispatcher.finished, loop=loop)
+            )
             finished.result()
         finally:
             ended.set()
 
 
-def find_strange_queues(jobs: Registry, asked: Iterable[str], app: str = "the app") -> tuple[bool, str]:
+def find_strange_queues(
+    jobs: Registry, asked: Iterable[str], app: str = "the app"
+) -> tuple[bool, str]:
     """Check for requested queues that the app has no handlers for.
 
     Returns:
-        Whether all of the queues lack handlers, and a message for the user that is empty if all of them have handlers.
+        Whether all of the queues lack handlers, and a message for the user that is empty if all of
+        them have handlers.
     """
     asked, known = dict.fromkeys(asked), dict.fromkeys(job.queue for job in jobs)
     if not known:
-        return True, f"{app} has no jobs. Import the modules that define them before starting the worker."
+        return (
+            True,
+            f"{app} has no jobs. Import the modules that define them before starting the worker.",
+        )
     unknown = [queue for queue in asked if queue not in known and not jobs.find(queue, ANY_NAME)]
     if not unknown:
         return False, ""
@@ -423,7 +454,9 @@ def _identity(worker_id: str, name: str) -> wire.WorkerIdentity:
     )
 
 
-def _pools(queues: Sequence[str], concurrency: int, dedicated: Mapping[str, int] | Sequence[Pool]) -> tuple[Pool, ...]:
+def _pools(
+    queues: Sequence[str], concurrency: int, dedicated: Mapping[str, int] | Sequence[Pool]
+) -> tuple[Pool, ...]:
     """Build and validate the pools. Queues without a dedicated pool share the first one."""
     if isinstance(dedicated, Mapping):
         dedicated = [Pool((queue,), slots) for queue, slots in dedicated.items()]
@@ -432,9 +465,13 @@ def _pools(queues: Sequence[str], concurrency: int, dedicated: Mapping[str, int]
     pools = (Pool(tuple(common), concurrency), *dedicated) if common else tuple(dedicated)
     if len(named) != len(set(named)):
         repeated = next(queue for queue in named if named.count(queue) > 1)
-        raise ValueError(f"queue {repeated!r} is listed more than once; each queue can belong to only one pool")
+        raise ValueError(
+            f"queue {repeated!r} is listed more than once; each queue can belong to only one pool"
+        )
     if not pools:
-        raise ValueError("the app has no jobs. Import the modules that define them first, or pass queues=.")
+        raise ValueError(
+            "the app has no jobs. Import the modules that define them first, or pass queues=."
+        )
     if len(pools) > MAX_POOLS:
         raise ValueError(f"a worker can have at most {MAX_POOLS} pools, got {len(pools)}")
     return pools

@@ -68,11 +68,14 @@ class Child:
         self._send(replace(start, valid_files=valid_files) if start.role == "gateway" else start)
 
     @classmethod
-    async def spawn(cls, start: control.Start, changed: Callable[[], None], valid_files: dict[str, Contents]) -> Child:
+    async def spawn(
+        cls, start: control.Start, changed: Callable[[], None], valid_files: dict[str, Contents]
+    ) -> Child:
         """Start a new interpreter for the child. `changed` is called whenever it reports its readiness or role.
 
-        `valid_files` holds the last valid version of each reloaded file. A gateway receives it and updates it.
-        The settings can contain secrets, so they are sent over a socket rather than on the command line.
+        `valid_files` holds the last valid version of each reloaded file. A gateway receives it and
+        updates it. The settings can contain secrets, so they are sent over a socket rather than on
+        the command line.
         """
         parent_socket, child_socket = socket.socketpair()
         try:

@@ -24,8 +24,8 @@ _PR_SET_PDEATHSIG: Final = 1
 def run_child(argv: list[str], run: Callable[[Start, ControlChannel], int]) -> int:
     """Set up a child process, call `run`, and return the exit code. `argv[1]` is the control socket's descriptor."""
     _die_with_parent()
-    # Ctrl-C and systemd signal every process in the group. Ignore them so that the supervisor controls the shutdown
-    # order.
+    # Ctrl-C and systemd signal every process in the group. Ignore them so that the supervisor
+    # controls the shutdown order.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     heap.configure()

@@ -1,7 +1,7 @@
 """The control protocol between the supervisor and its child processes.
 
-Messages are lines of JSON on a socket pair that the child inherits. The supervisor sends `Start` first. If the socket
-closes, the supervisor has exited and the child must stop immediately.
+Messages are lines of JSON on a socket pair that the child inherits. The supervisor sends `Start`
+first. If the socket closes, the supervisor has exited and the child must stop immediately.
 """
 
 from __future__ import annotations
@@ -178,7 +178,9 @@ class ControlChannel:
         *lines, self._received = (self._received + data).split(b"\n")
         for line in lines:
             match self._decoder.decode(line):
-                case Ping() as ping if ping.demand_queue and isinstance(self._handler, DemandSource):
+                case Ping() as ping if ping.demand_queue and isinstance(
+                    self._handler, DemandSource
+                ):
                     self._send(Pong(ping.number, demand=self._handler.demand(ping.demand_queue)))
                 case Ping() as ping:
                     self._send(Pong(ping.number, self._handler.snapshot() if ping.metrics else []))

@@ -1,7 +1,7 @@
 """The /demand endpoint, which KEDA's metrics-api scaler polls to scale workers.
 
-Queries use the control channel. A connection to the engine's socket would count as a gateway, so leases would keep
-expiring while no real gateway was available to renew them.
+Queries use the control channel. A connection to the engine's socket would count as a gateway, so
+leases would keep expiring while no real gateway was available to renew them.
 """
 
 from __future__ import annotations

@@ -47,7 +47,9 @@ def _run(start: Start, channel: ControlChannel) -> int:
         restore_from=settings.restore_from,
         restore_hold=settings.restore_hold,
         replica_name=settings.replica,
-        advertise_host=(settings.advertise_host or settings.link_address.host) if start.link_port else "",
+        advertise_host=(settings.advertise_host or settings.link_address.host)
+        if start.link_port
+        else "",
         link_port=start.link_port,
         generation=settings.generation,
         failover_timeout_ms=settings.failover_timeout,

@@ -29,11 +29,18 @@ def _run(start: Start, channel: ControlChannel) -> int:
         index=start.index,
         engine_socket=Path(start.engine_socket),
         binding=Binding(
-            start.grpc_host, start.grpc_port, _tls_files(settings), settings.reflection, settings.keepalive
+            start.grpc_host,
+            start.grpc_port,
+            _tls_files(settings),
+            settings.reflection,
+            settings.keepalive,
         ),
         identity=Identity.of_this_build(settings.namespace, settings.replica),
         limits=Limits(
-            settings.max_payload_bytes, settings.max_flow_depth, settings.max_flow_nodes, settings.max_flow_bulk
+            settings.max_payload_bytes,
+            settings.max_flow_depth,
+            settings.max_flow_nodes,
+            settings.max_flow_bulk,
         ),
         tokens_file=Path(settings.tokens_file) if settings.auth == "token" else None,
         grace_ms=settings.grace,

@@ -36,7 +36,11 @@ class Health:
     """
 
     def __init__(
-        self, settings: Settings, replica: Replica, children: Mapping[str, Child], failed_to_start: Mapping[str, Fatal]
+        self,
+        settings: Settings,
+        replica: Replica,
+        children: Mapping[str, Child],
+        failed_to_start: Mapping[str, Fatal],
     ) -> None:
         self.started = False
         self.stopping = False
@@ -62,8 +66,13 @@ class Health:
         """Return whether the broker can serve clients."""
         if self.stopping or len(self._children) != 1 + self._settings.gateways:
             return False
-        # Ignore gateways that cannot restart, for example because the port is unavailable. One is enough.
-        gateways = [child for name, child in self._children.items() if name not in ("engine", *self._failed_to_start)]
+        # Ignore gateways that cannot restart, for example because the port is unavailable. One is
+        # enough.
+        gateways = [
+            child
+            for name, child in self._children.items()
+            if name not in ("engine", *self._failed_to_start)
+        ]
         engine = self._children["engine"]
         forwards = self._replica.credentials is not None and not engine.ready
         return bool(gateways) and all(map(_serves, gateways)) and (forwards or _serves(engine))
@@ -76,8 +85,11 @@ class Health:
         return (200, "ready\n") if self.is_ready() else (503, self._unready_reason())
 
     async def _startupz(self) -> Response:
-        # A failing startup probe would restart a container that is only waiting for PostgreSQL or for a leader.
-        started = self.started or any(child.election is not None for child in self._children.values())
+        # A failing startup probe would restart a container that is only waiting for PostgreSQL or
+        # for a leader.
+        started = self.started or any(
+            child.election is not None for child in self._children.values()
+        )
         return (200, "started\n") if started else (503, self._unready_reason())
 
     async def _statusz(self) -> Response:
@@ -85,20 +97,34 @@ class Health:
 
     async def _live(self) -> Response:
         """Check that the children respond to heartbeats. Liveness deliberately does not check the disk."""
-        children = [child for child in self._children.values() if not self.depends_on_database(child)]
-        silent = [child.name for child in children if child.ready and child.unresponsive_s() > _LIVENESS_TIMEOUT_S]
+        children = [
+            child for child in self._children.values() if not self.depends_on_database(child)
+        ]
+        silent = [
+            child.name
+            for child in children
+            if child.ready and child.unresponsive_s() > _LIVENESS_TIMEOUT_S
+        ]
         return (503, f"no response from {', '.join(silent)}\n") if silent else (200, "alive\n")
 
     async def _metrics(self) -> Response:
         running = [child for child in self._children.values() if child.ready]
-        snapshots = await asyncio.gather(*(child.fetch_metrics(_METRICS_TIMEOUT_S) for child in running))
-        merged = metrics.merge([self._snapshot(), *(snapshot for snapshot in snapshots if snapshot)])
+        snapshots = await asyncio.gather(
+            *(child.fetch_metrics(_METRICS_TIMEOUT_S) for child in running)
+        )
+        merged = metrics.merge(
+            [self._snapshot(), *(snapshot for snapshot in snapshots if snapshot)]
+        )
         return 200, metrics.render(merged)
 
     def _unready_reason(self) -> str:
         serving = {name for name, child in self._children.items() if _serves(child)}
         named = ["engine", *(f"gateway-{index}" for index in range(self._settings.gateways))]
-        waiting = "stopping" if self.stopping else f"waiting for {', '.join(n for n in named if n not in serving)}"
+        waiting = (
+            "stopping"
+            if self.stopping
+            else f"waiting for {', '.join(n for n in named if n not in serving)}"
+        )
         fatal = self._failed_to_start.get("engine")
         if fatal is not None and fatal.reason == "storage_full":
             waiting += ": the data volume is full"
@@ -108,10 +134,14 @@ class Health:
 
     def _snapshot(self) -> metrics.Snapshot:
         build = metrics.Gauge(
-            "anvilmq_build_info", "Reports the broker version as a label. The value is always 1.", "version"
+            "anvilmq_build_info",
+            "Reports the broker version as a label. The value is always 1.",
+            "version",
         )
         build.set(1, (importlib.metadata.version("anvilmq"),))
-        restarts = metrics.Counter("anvilmq_restarts_total", "Restarts of the engine and gateway processes.", "process")
+        restarts = metrics.Counter(
+            "anvilmq_restarts_total", "Restarts of the engine and gateway processes.", "process"
+        )
         for name in self._children:
             restarts.add((name,), self.restarts[name])
         election = self._replica.snapshot(ready=self.is_ready()) if self._on_postgres else []

@@ -43,8 +43,9 @@ _READ_AHEAD: Final = 16
 class Inproc:
     """A gateway and an engine in the current process.
 
-    This class starts and stops the engine, and `clock` must be the engine's clock. Without an authenticator, every call
-    is allowed. Failed calls raise an exception whose `status` is a google.rpc.Status.
+    This class starts and stops the engine, and `clock` must be the engine's clock. Without an
+    authenticator, every call is allowed. Failed calls raise an exception whose `status` is a
+    google.rpc.Status.
     """
 
     def __init__(
@@ -101,12 +102,18 @@ class Inproc:
                 response = await call
         except TimeoutError:
             raise Failure(
-                status_pb2.Status(code=DEADLINE_EXCEEDED, message=f"{method} timed out after {timeout_s} s")
+                status_pb2.Status(
+                    code=DEADLINE_EXCEEDED, message=f"{method} timed out after {timeout_s} s"
+                )
             ) from None
         return METHODS[method].response.FromString(response)
 
     async def stream(
-        self, method: str, requests: AsyncIterator[Message], *, metadata: Mapping[str, str] | None = None
+        self,
+        method: str,
+        requests: AsyncIterator[Message],
+        *,
+        metadata: Mapping[str, str] | None = None,
     ) -> AsyncGenerator[Message, None]:
         """Call a streaming method and yield its responses. Closing the iterator cancels the call."""
         wire = _Channel(requests)
@@ -131,7 +138,9 @@ def in_memory(
     `draw(n)` supplies n random bytes for lease tokens and jitter.
     """
     engine = InprocEngine(MemoryStore(rng=SystemRandomSource(draw)), clock, held=True)
-    return Inproc(engine, clock=clock, timers=timers, ping_every_ms=MANUAL_CLOCK_PING_EVERY_MS), engine
+    return Inproc(
+        engine, clock=clock, timers=timers, ping_every_ms=MANUAL_CLOCK_PING_EVERY_MS
+    ), engine
 
 
 def in_real_time() -> Inproc:

@@ -1,6 +1,7 @@
 """Serves other replicas by relaying their gateways to the local engine and answering their demand queries.
 
-This runs in the supervisor so that encryption takes no CPU time from the engine, which limits the broker's throughput.
+This runs in the supervisor so that encryption takes no CPU time from the engine, which limits the
+broker's throughput.
 """
 
 from __future__ import annotations
@@ -73,21 +74,32 @@ class LinkServer:
                     await self._relay(reader, writer)
                 elif request:
                     query = msgspec.json.decode(request, type=_DemandRequest)
-                    writer.write(msgspec.json.encode(await self._demand(query.instance_id, query.queue)) + b"\n")
+                    writer.write(
+                        msgspec.json.encode(await self._demand(query.instance_id, query.queue))
+                        + b"\n"
+                    )
             except (ssl.SSLError, ValueError, msgspec.DecodeError) as error:
                 log.warning("link_rejected", peer=str(peer), error=str(error))
 
-    async def _authenticate(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
+    async def _authenticate(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> bytes:
         """Verify the client's certificate and return its request line."""
         remote.detect_dead_peer(writer.transport)
         async with asyncio.timeout(remote.CONNECT_TIMEOUT_S):
             await writer.start_tls(self._credentials.context(server=True))
-            if ("DNS", remote.REPLICA_DNS_NAME) not in writer.get_extra_info("peercert").get("subjectAltName", ()):
-                raise ValueError(f"the client's certificate is not valid for {remote.REPLICA_DNS_NAME}")
+            if ("DNS", remote.REPLICA_DNS_NAME) not in writer.get_extra_info("peercert").get(
+                "subjectAltName", ()
+            ):
+                raise ValueError(
+                    f"the client's certificate is not valid for {remote.REPLICA_DNS_NAME}"
+                )
             return await reader.readline()
 
     async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        from_engine, to_engine = await asyncio.open_unix_connection(self._engine_socket, limit=_CHUNK_BYTES)
+        from_engine, to_engine = await asyncio.open_unix_connection(
+            self._engine_socket, limit=_CHUNK_BYTES
+        )
         await asyncio.gather(_copy(reader, to_engine), _copy(from_engine, writer))
 
 
@@ -98,12 +110,17 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
             await writer.drain()
 
 
-async def fetch_demand(leader: Candidate, credentials: remote.Credentials, queue: str) -> Demand | None:
+async def fetch_demand(
+    leader: Candidate, credentials: remote.Credentials, queue: str
+) -> Demand | None:
     """Return a queue's demand from another replica, or None if that replica is unreachable or no longer leads."""
     with suppress(OSError, msgspec.DecodeError):
         async with asyncio.timeout(remote.CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(
-                leader.host, leader.port, ssl=credentials.context(), server_hostname=remote.REPLICA_DNS_NAME
+                leader.host,
+                leader.port,
+                ssl=credentials.context(),
+                server_hostname=remote.REPLICA_DNS_NAME,
             )
             with closing(writer):
                 writer.write(msgspec.json.encode(_DemandRequest(leader.instance_id, queue)) + b"\n")

@@ -15,7 +15,9 @@ def configure(settings: Settings, process: str) -> None:
     level = getattr(logging, settings.log_level.upper())
     as_json = log_as_json(settings)
     renderer = (
-        structlog.processors.JSONRenderer() if as_json else structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
+        structlog.processors.JSONRenderer()
+        if as_json
+        else structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
     )
     structlog.configure(
         processors=[
@@ -26,8 +28,8 @@ def configure(settings: Settings, process: str) -> None:
             renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(level),
-        # Write each line with a single call. Unbuffered print() uses two, so output from different processes could
-        # interleave.
+        # Write each line with a single call. Unbuffered print() uses two, so output from different
+        # processes could interleave.
         logger_factory=structlog.WriteLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )

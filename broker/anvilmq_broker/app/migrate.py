@@ -21,7 +21,12 @@ from anvilmq_common.settings import SettingsInvalid, build_parser
 if TYPE_CHECKING:
     from anvilmq_broker.transfer.move import Progress
 
-_TEMPORARY_REASONS: Final = ("database_unreachable", "database_in_use", "data_folder_in_use", "migration_interrupted")
+_TEMPORARY_REASONS: Final = (
+    "database_unreachable",
+    "database_in_use",
+    "data_folder_in_use",
+    "migration_interrupted",
+)
 _LOG_INTERVAL_S: Final = 1
 _EPILOG: Final = (
     "The exit code is 0 on success, 1 if a retry may help, 2 for a usage error, and 78 for any other error. The "
@@ -39,7 +44,9 @@ def run(arguments: Sequence[str]) -> int:
         "Move a stopped broker's data between libSQL and PostgreSQL. It is safe to run this again after a failure.",
         _EPILOG,
     )
-    parser.add_argument("--to", required=True, choices=("postgres", "libsql"), help="Store to move the data to.")
+    parser.add_argument(
+        "--to", required=True, choices=("postgres", "libsql"), help="Store to move the data to."
+    )
     parser.add_argument(
         "--check",
         action="store_true",
@@ -65,14 +72,20 @@ def run(arguments: Sequence[str]) -> int:
 def finish_restore(arguments: Sequence[str]) -> int:
     """Prepare a restored PostgreSQL schema and return the exit code."""
     parser = build_parser(
-        [setting for setting in settings.MIGRATION_TABLE if setting.name not in ("data_dir", "allow_filesystem")],
+        [
+            setting
+            for setting in settings.MIGRATION_TABLE
+            if setting.name not in ("data_dir", "allow_filesystem")
+        ],
         "anvilmq-broker finish-restore",
         "Prepare a PostgreSQL schema that was restored from a backup, before a broker starts on it. Jobs that were "
         "running are requeued, and schedules skip the runs between the backup and now.",
         _EPILOG,
     )
     parser.add_argument(
-        "--hold", action="store_true", help="Start no job and pass no timeout or tick until `anvilmq admin resume`."
+        "--hold",
+        action="store_true",
+        help="Start no job and pass no timeout or tick until `anvilmq admin resume`.",
     )
     flags = parser.parse_args(arguments)
 
@@ -81,15 +94,22 @@ def finish_restore(arguments: Sequence[str]) -> int:
         from anvilmq_broker.transfer import migrate, restored
 
         options = migrate.Options.from_settings("postgres", values)
-        jobs, is_held = restored.finish_restore(options, SystemClock().wall_ms(), SystemRandomSource(), hold=flags.hold)
+        jobs, is_held = restored.finish_restore(
+            options, SystemClock().wall_ms(), SystemRandomSource(), hold=flags.hold
+        )
         on_hold = ", which stays on hold until you run `anvilmq admin resume`" * is_held
-        return "restore_finished", f"the schema is ready (requeued jobs: {jobs}); start the broker{on_hold}"
+        return (
+            "restore_finished",
+            f"the schema is ready (requeued jobs: {jobs}); start the broker{on_hold}",
+        )
 
     return _execute("finish-restore", vars(flags), command)
 
 
 def _execute(
-    name: str, flags: Mapping[str, str | None], command: Callable[[settings.Settings], tuple[str, str]]
+    name: str,
+    flags: Mapping[str, str | None],
+    command: Callable[[settings.Settings], tuple[str, str]],
 ) -> int:
     """Run a command that returns a reason and a message, and report its outcome."""
     try:
@@ -112,7 +132,12 @@ def _fail(reason: str, message: str) -> int:
 
 def _interrupt(*_: object) -> None:
     # The migration survives a crash at any point, so there is nothing to clean up.
-    os._exit(_fail("migration_interrupted", "the migration was stopped by a signal: run the same command again"))
+    os._exit(
+        _fail(
+            "migration_interrupted",
+            "the migration was stopped by a signal: run the same command again",
+        )
+    )
 
 
 class _ProgressLog:
@@ -122,6 +147,10 @@ class _ProgressLog:
 
     def report(self, progress: Progress) -> None:
         now = time.monotonic()
-        if progress.phase != self._phase or progress.done == progress.total or now - self._logged_at >= _LOG_INTERVAL_S:
+        if (
+            progress.phase != self._phase
+            or progress.done == progress.total
+            or now - self._logged_at >= _LOG_INTERVAL_S
+        ):
             self._phase, self._logged_at = progress.phase, now
             structlog.get_logger("anvilmq.app").info("migration_progress", **progress._asdict())

@@ -40,7 +40,9 @@ class Probes:
         """Start listening and return the bound address. Raises OSError if the address is unavailable."""
         if self._server is None:
             listener = listen(self._address)
-            self._server = await asyncio.start_server(self._serve, sock=listener, limit=_MAX_HEAD_BYTES)
+            self._server = await asyncio.start_server(
+                self._serve, sock=listener, limit=_MAX_HEAD_BYTES
+            )
         return Address(self._address.host, self._server.sockets[0].getsockname()[1])
 
     async def stop(self) -> None:
@@ -85,6 +87,9 @@ def _encode(content: Body) -> tuple[str, bytes]:
 def listen(address: Address) -> socket.socket:
     """Create a listening TCP socket. Raises OSError if the address is unavailable."""
     if ":" in address.host:
-        # Accept IPv4 connections on [::] too. asyncio does not by default, but the kubelet may probe an IPv4 address.
-        return socket.create_server((address.host, address.port), family=socket.AF_INET6, dualstack_ipv6=True)
+        # Accept IPv4 connections on [::] too. asyncio does not by default, but the kubelet may
+        # probe an IPv4 address.
+        return socket.create_server(
+            (address.host, address.port), family=socket.AF_INET6, dualstack_ipv6=True
+        )
     return socket.create_server((address.host, address.port))

@@ -15,9 +15,12 @@ from anvilmq_broker.domain.messages.demand import Demand
 
 _DEMAND_TIMEOUT_S: Final = 5.0
 _STALE_AFTER_S: Final = 5.0
-_CONNECTING: Final = ElectionStatus(reason="connecting", message="the engine is connecting to the database")
+_CONNECTING: Final = ElectionStatus(
+    reason="connecting", message="the engine is connecting to the database"
+)
 _NOT_RESPONDING: Final = ElectionStatus(
-    reason="database_not_responding", message="the engine is not responding, probably because PostgreSQL is not"
+    reason="database_not_responding",
+    message="the engine is not responding, probably because PostgreSQL is not",
 )
 
 
@@ -27,7 +30,9 @@ class Replica:
     `children` and `startup_errors` are the supervisor's live mappings, keyed by process name.
     """
 
-    def __init__(self, settings: Settings, children: Mapping[str, Child], startup_errors: Mapping[str, Fatal]) -> None:
+    def __init__(
+        self, settings: Settings, children: Mapping[str, Child], startup_errors: Mapping[str, Fatal]
+    ) -> None:
         self._name = settings.replica
         self._children = children
         self._startup_errors = startup_errors
@@ -69,7 +74,11 @@ class Replica:
     async def demand_if_leader(self, instance_id: str, queue: str) -> Demand | None:
         """Respond to another replica's query, unless it is addressed to a different engine."""
         status = self.status
-        if status.role != "leader" or status.leader is None or status.leader.candidate.instance_id != instance_id:
+        if (
+            status.role != "leader"
+            or status.leader is None
+            or status.leader.candidate.instance_id != instance_id
+        ):
             return None
         return await self._children["engine"].fetch_demand(queue, _DEMAND_TIMEOUT_S)
 
@@ -94,10 +103,13 @@ class Replica:
     def snapshot(self, *, ready: bool) -> metrics.Snapshot:
         """Return the election metrics."""
         status = self.status
-        leader = metrics.Gauge("anvilmq_leader", "1 if this replica runs the active engine. PostgreSQL only.")
+        leader = metrics.Gauge(
+            "anvilmq_leader", "1 if this replica runs the active engine. PostgreSQL only."
+        )
         leader.set(float(status.role == "leader"))
         epoch = metrics.Gauge(
-            "anvilmq_leader_epoch", "Increases with each election, and is 0 while no leader is known. PostgreSQL only."
+            "anvilmq_leader_epoch",
+            "Increases with each election, and is 0 while no leader is known. PostgreSQL only.",
         )
         epoch.set(status.leader.epoch if status.leader else 0)
         available = metrics.Gauge(
@@ -105,7 +117,8 @@ class Replica:
         )
         available.set(float(status.database_available))
         serving = metrics.Gauge(
-            "anvilmq_replica_ready", "1 if this replica's gateways are connected to the leader. PostgreSQL only."
+            "anvilmq_replica_ready",
+            "1 if this replica's gateways are connected to the leader. PostgreSQL only.",
         )
         serving.set(float(ready))
         return [gauge.family() for gauge in (leader, epoch, available, serving)]

@@ -31,7 +31,9 @@ def default_gateways(root: Path = Path("/")) -> int:
         return 1
     bounds = [MAX_GATEWAYS, len(os.sched_getaffinity(0)) - 1]
     for cgroup in _cgroups(root, "cpu"):
-        match _read_limit(cgroup, "cpu.max") or _read_limit(cgroup, "cpu.cfs_quota_us", "cpu.cfs_period_us"):
+        match _read_limit(cgroup, "cpu.max") or _read_limit(
+            cgroup, "cpu.cfs_quota_us", "cpu.cfs_period_us"
+        ):
             case [quota, period]:
                 bounds.append(math.ceil(quota / period) - 1)
     if limit := _memory_limit(root):
@@ -64,7 +66,8 @@ def _cgroups(root: Path, controller: str) -> Iterator[Path]:
     """Yield the directory of this process's cgroup and those of its ancestors, whose limits also apply."""
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controllers, name = line.split(":", 2)
-        # Cgroup v1 has a hierarchy per controller. Cgroup v2 has a single one, listed without controllers.
+        # Cgroup v1 has a hierarchy per controller. Cgroup v2 has a single one, listed without
+        # controllers.
         if not controllers or controller in controllers.split(","):
             mount = root / "sys/fs/cgroup" / (controller if controllers else "")
             path = Path(name.lstrip("/"))

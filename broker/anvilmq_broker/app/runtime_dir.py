@@ -1,7 +1,7 @@
 """Manages the private temporary directory that holds the engine's socket.
 
-A running supervisor holds a lock in its directory. If it is killed, the next supervisor finds the directory unlocked
-and removes it.
+A running supervisor holds a lock in its directory. If it is killed, the next supervisor finds the
+directory unlocked and removes it.
 """
 
 from __future__ import annotations
@@ -26,17 +26,19 @@ _RESERVED_PATH_LENGTH: Final = 36
 def runtime_dir(candidates: list[Path]) -> Iterator[Path]:
     """Create a private directory and remove it on exit.
 
-    It is created in the first usable candidate, or else in the system's temporary directory. Stale directories in the
-    same location are removed first. Raises OSError if it cannot be created.
+    It is created in the first usable candidate, or else in the system's temporary directory. Stale
+    directories in the same location are removed first. Raises OSError if it cannot be created.
     """
     temporary = Path(tempfile.gettempdir())
-    # TMPDIR can be too long for a socket's path, especially below the long default directory of macOS.
+    # TMPDIR can be too long for a socket's path, especially below the long default directory of
+    # macOS.
     parent = next(filter(_is_usable, [*candidates, temporary, Path("/tmp")]), temporary)  # noqa: S108
     remove_stale(parent)
     staging = Path(tempfile.mkdtemp(prefix=f".{PREFIX}", dir=parent))
     lock = os.open(staging / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)
-    # Rename only after locking. Otherwise a broker starting at the same time could remove the directory as stale.
+    # Rename only after locking. Otherwise a broker starting at the same time could remove the
+    # directory as stale.
     directory = staging.rename(parent / staging.name.removeprefix("."))
     try:
         yield directory

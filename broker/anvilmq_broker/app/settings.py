@@ -1,6 +1,7 @@
 """The broker's settings. No other broker module reads the environment.
 
-Unknown variables that start with ANVILMQ_ are rejected, so that a typo cannot silently select a default.
+Unknown variables that start with ANVILMQ_ are rejected, so that a typo cannot silently select a
+default.
 """
 
 from __future__ import annotations
@@ -40,10 +41,20 @@ from anvilmq_common.settings import (
 PREFIX: Final = "ANVILMQ_"
 CLIENT_VARIABLES: Final = frozenset(
     f"{PREFIX}{name}"
-    for name in ("URL", "TOKEN", "TOKEN_FILE", "CA_FILE", "CLIENT_CERT_FILE", "CLIENT_KEY_FILE", "TRANSPORT")
+    for name in (
+        "URL",
+        "TOKEN",
+        "TOKEN_FILE",
+        "CA_FILE",
+        "CLIENT_CERT_FILE",
+        "CLIENT_KEY_FILE",
+        "TRANSPORT",
+    )
 )
 """Variables used by the SDK and the CLI, which may share the broker's environment."""
-SERVICE_LINK_VARIABLE: Final = re.compile(r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$")
+SERVICE_LINK_VARIABLE: Final = re.compile(
+    r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$"
+)
 """Matches the variables that Kubernetes sets for Services named anvilmq or anvilmq-*. No setting may match it."""
 
 
@@ -130,8 +141,16 @@ def _parse_address(text: str) -> Address:
     host, colon, port = text.rpartition(":")
     bracketed = host.startswith("[") and host.endswith("]")
     host = host[1:-1] if bracketed else host
-    if not colon or not host or (":" in host) != bracketed or not port.isdecimal() or int(port) > 65_535:
-        raise ValueError("host:port, such as 127.0.0.1:50051 or [::]:50051 (port 0 picks a free port)")
+    if (
+        not colon
+        or not host
+        or (":" in host) != bracketed
+        or not port.isdecimal()
+        or int(port) > 65_535
+    ):
+        raise ValueError(
+            "host:port, such as 127.0.0.1:50051 or [::]:50051 (port 0 picks a free port)"
+        )
     if host == "::" and not socket.has_dualstack_ipv6():
         host = "0.0.0.0"  # noqa: S104 - all interfaces of a node that has IPv6 disabled
     return Address(host, int(port))
@@ -154,7 +173,9 @@ def _parse_location(text: str) -> str:
 
 def _parse_schema(text: str) -> str:
     if text and not re.fullmatch(r"(?!pg_)[a-z_][a-z0-9_]{0,62}", text):
-        raise ValueError("up to 63 lowercase letters, digits and underscores, not starting with a digit or pg_")
+        raise ValueError(
+            "up to 63 lowercase letters, digits and underscores, not starting with a digit or pg_"
+        )
     return text
 
 
@@ -225,8 +246,18 @@ TABLE: Final = (
         "Set it to run several replicas on one PostgreSQL schema.",
     ),
     _setting("link_key_file", PATH, "", "Private key for the link certificate, in PEM format."),
-    _setting("link_ca_file", PATH, "", "CA certificates that verify the link certificates of other replicas."),
-    _setting("replica_name", TEXT, "", "Name of this replica in status and logs. The default is the host name."),
+    _setting(
+        "link_ca_file",
+        PATH,
+        "",
+        "CA certificates that verify the link certificates of other replicas.",
+    ),
+    _setting(
+        "replica_name",
+        TEXT,
+        "",
+        "Name of this replica in status and logs. The default is the host name.",
+    ),
     _setting(
         "generation",
         integer(0, 1 << 52),
@@ -259,7 +290,12 @@ TABLE: Final = (
         "Set to 0 to accept a PostgreSQL server that has fsync off because its storage service makes commits durable, "
         "as on Neon.",
     ),
-    _setting("grpc_address", _ADDRESS, "127.0.0.1:50051", "Address to listen on for workers and producers."),
+    _setting(
+        "grpc_address",
+        _ADDRESS,
+        "127.0.0.1:50051",
+        "Address to listen on for workers and producers.",
+    ),
     _setting(
         "http_address",
         _ADDRESS,
@@ -272,9 +308,21 @@ TABLE: Final = (
         "token",
         "Authentication mode. 'token' requires a tokens file. 'none' gives every client full access.",
     ),
-    _setting("tokens_file", PATH, "", "YAML file that lists tokens and their scopes. It is reloaded when it changes."),
-    _setting("allow_open", BOOLEAN, "0", "Set to 1 to allow ANVILMQ_AUTH=none on a non-loopback address."),
-    _setting("tls_cert_file", PATH, "", "TLS certificate chain in PEM format. It is reloaded when it changes."),
+    _setting(
+        "tokens_file",
+        PATH,
+        "",
+        "YAML file that lists tokens and their scopes. It is reloaded when it changes.",
+    ),
+    _setting(
+        "allow_open", BOOLEAN, "0", "Set to 1 to allow ANVILMQ_AUTH=none on a non-loopback address."
+    ),
+    _setting(
+        "tls_cert_file",
+        PATH,
+        "",
+        "TLS certificate chain in PEM format. It is reloaded when it changes.",
+    ),
     _setting("tls_key_file", PATH, "", "Private key for the TLS certificate, in PEM format."),
     _setting(
         "tls_client_ca_file",
@@ -297,7 +345,12 @@ TABLE: Final = (
         f"{resources.GATEWAY_BYTES >> 20}MiB, or a share of the container's memory limit if that is larger. "
         "Without a container limit, the default also grows with the number of connections.",
     ),
-    _setting("lock_wait", DURATION_MS, "0", "How long to wait at startup for another broker to release the database."),
+    _setting(
+        "lock_wait",
+        DURATION_MS,
+        "0",
+        "How long to wait at startup for another broker to release the database.",
+    ),
     _setting(
         "durability",
         one_of("full", "relaxed"),
@@ -321,14 +374,21 @@ TABLE: Final = (
     ),
     _setting("max_flow_depth", integer(1, 100), "10", "Maximum number of levels in a flow."),
     _setting("max_flow_nodes", integer(1, 100_000), "1000", "Maximum number of jobs in a flow."),
-    _setting("max_flow_bulk", integer(1, 1_000), "100", "Maximum number of flows in one bulk request."),
+    _setting(
+        "max_flow_bulk", integer(1, 1_000), "100", "Maximum number of flows in one bulk request."
+    ),
     _setting(
         "max_payload_bytes",
         size(1 << 10, 15 << 20),
         "1MiB",
         "Maximum size of a job's payload, and normally of its result.",
     ),
-    _setting("max_queue_jobs", integer(0, 1 << 52), "0", "Maximum unfinished jobs per queue. Use 0 for no limit."),
+    _setting(
+        "max_queue_jobs",
+        integer(0, 1 << 52),
+        "0",
+        "Maximum unfinished jobs per queue. Use 0 for no limit.",
+    ),
     _setting(
         "max_events",
         integer(1, 1 << 52),
@@ -337,7 +397,10 @@ TABLE: Final = (
         "behind. Events also expire after 24 hours.",
     ),
     _setting(
-        "reflection", BOOLEAN, "1", "Set to 0 to disable gRPC server reflection, which tools such as grpcurl use."
+        "reflection",
+        BOOLEAN,
+        "1",
+        "Set to 0 to disable gRPC server reflection, which tools such as grpcurl use.",
     ),
     _setting(
         "allow_filesystem",
@@ -385,7 +448,12 @@ TABLE: Final = (
         "0",
         "Set to 1 to start on hold after ANVILMQ_RESTORE_FROM has restored a backup, until `anvilmq admin resume`.",
     ),
-    _setting("audit", one_of("on", "off"), "on", "Whether to log who manages jobs, queues and definitions."),
+    _setting(
+        "audit",
+        one_of("on", "off"),
+        "on",
+        "Whether to log who manages jobs, queues and definitions.",
+    ),
     _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
     _setting(
         "log_format",
@@ -404,7 +472,9 @@ MIGRATION_TABLE: Final = tuple(
 """The settings that apply to a migration between stores."""
 
 
-def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> Settings:
+def read(
+    arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None
+) -> Settings:
     """Read the settings from the given arguments and environment, which default to those of the process.
 
     Raises:
@@ -428,10 +498,14 @@ def read(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
 
 def read_for_migration(flags: Mapping[str, str | None]) -> Settings:
     """Read the settings in MIGRATION_TABLE, or raise SettingsInvalid. All other settings keep their defaults."""
-    environ = {setting.variable: os.environ.get(setting.variable, "") for setting in MIGRATION_TABLE}
+    environ = {
+        setting.variable: os.environ.get(setting.variable, "") for setting in MIGRATION_TABLE
+    }
     values, problems = resolve(TABLE, flags, environ)
     if not values["postgres_url"]:
-        problems.append("ANVILMQ_POSTGRES_URL is not set; set it to a URL such as postgresql://user@host/database")
+        problems.append(
+            "ANVILMQ_POSTGRES_URL is not set; set it to a URL such as postgresql://user@host/database"
+        )
     if problems := problems or _check_files(Settings(**values)):
         raise SettingsInvalid(problems)
     return Settings(**values)
@@ -455,7 +529,9 @@ def warnings(settings: Settings) -> list[str]:
     if settings.auth == "none":
         messages.append("ANVILMQ_AUTH=none: any client that can connect has full access")
     if settings.durability == "relaxed":
-        messages.append("ANVILMQ_DURABILITY=relaxed: recently acknowledged writes can be lost on power loss")
+        messages.append(
+            "ANVILMQ_DURABILITY=relaxed: recently acknowledged writes can be lost on power loss"
+        )
     if settings.postgres_url and settings.store != "postgres":
         messages.append("ANVILMQ_POSTGRES_URL is ignored; set ANVILMQ_STORE=postgres to use it")
     return messages
@@ -465,7 +541,9 @@ def child_environment(settings: Settings, role: str) -> dict[str, str]:
     """Return a child's environment. The engine passes its library on to the processes that read its database."""
     environment = dict(os.environ)
     if role == "engine" and settings.libsql_library and settings.store != "postgres":
-        environment["LD_PRELOAD"] = f"{Path(settings.libsql_library).absolute()} {environment.get('LD_PRELOAD', '')}"
+        environment["LD_PRELOAD"] = (
+            f"{Path(settings.libsql_library).absolute()} {environment.get('LD_PRELOAD', '')}"
+        )
     return environment
 
 
@@ -492,15 +570,23 @@ def _describe_unknown(name: str) -> str:
 def _check_combinations(settings: Settings) -> list[str]:
     problems = []
     if settings.store == "postgres" and not settings.postgres_url:
-        problems.append("ANVILMQ_STORE=postgres requires ANVILMQ_POSTGRES_URL, such as postgresql://user@host/database")
+        problems.append(
+            "ANVILMQ_STORE=postgres requires ANVILMQ_POSTGRES_URL, such as postgresql://user@host/database"
+        )
     problems += [
         f"{PREFIX}{name.upper()} requires ANVILMQ_STORE=libsql; unset it, and use pg_dump to back up PostgreSQL"
         for name in ("backup_location", "backup_schedule", "restore_from")
         if getattr(settings, name) and settings.store != "libsql"
     ]
     if settings.restore_hold and not settings.restore_from:
-        problems.append("ANVILMQ_RESTORE_HOLD needs ANVILMQ_RESTORE_FROM; pass --hold to the other ways of restoring")
-    if settings.auth == "none" and not settings.allow_open and not settings.grpc_address.is_loopback:
+        problems.append(
+            "ANVILMQ_RESTORE_HOLD needs ANVILMQ_RESTORE_FROM; pass --hold to the other ways of restoring"
+        )
+    if (
+        settings.auth == "none"
+        and not settings.allow_open
+        and not settings.grpc_address.is_loopback
+    ):
         problems.append(
             f"ANVILMQ_AUTH=none would expose {settings.grpc_address} without authentication; set "
             "ANVILMQ_AUTH=token and ANVILMQ_TOKENS_FILE, or set ANVILMQ_ALLOW_OPEN=1 to allow this"
@@ -512,7 +598,9 @@ def _check_combinations(settings: Settings) -> list[str]:
     if bool(settings.tls_cert_file) != bool(settings.tls_key_file):
         problems.append("ANVILMQ_TLS_CERT_FILE and ANVILMQ_TLS_KEY_FILE must be set together")
     if settings.tls_client_ca_file and not settings.tls_cert_file:
-        problems.append("ANVILMQ_TLS_CLIENT_CA_FILE needs ANVILMQ_TLS_CERT_FILE and ANVILMQ_TLS_KEY_FILE")
+        problems.append(
+            "ANVILMQ_TLS_CLIENT_CA_FILE needs ANVILMQ_TLS_CERT_FILE and ANVILMQ_TLS_KEY_FILE"
+        )
     return problems + _check_files(settings)
 
 
@@ -527,7 +615,8 @@ def _check_files(settings: Settings) -> list[str]:
             "tls_client_ca_file",
             *_LINK_FILES,
         )
-        if (path := getattr(settings, name)) and not (Path(path).is_file() and os.access(path, os.R_OK))
+        if (path := getattr(settings, name))
+        and not (Path(path).is_file() and os.access(path, os.R_OK))
     ]
 
 
@@ -537,12 +626,20 @@ def _check_replication(settings: Settings) -> list[str]:
         return []
     problems = []
     if not all(files):
-        problems.append("a replica needs all of ANVILMQ_LINK_CERT_FILE, ANVILMQ_LINK_KEY_FILE and ANVILMQ_LINK_CA_FILE")
+        problems.append(
+            "a replica needs all of ANVILMQ_LINK_CERT_FILE, ANVILMQ_LINK_KEY_FILE and ANVILMQ_LINK_CA_FILE"
+        )
     if settings.store != "postgres":
-        problems.append("replicas require ANVILMQ_STORE=postgres; set it, or unset the ANVILMQ_LINK_* variables")
-    advertised = Address(settings.advertise_host or settings.link_address.host, settings.link_address.port)
+        problems.append(
+            "replicas require ANVILMQ_STORE=postgres; set it, or unset the ANVILMQ_LINK_* variables"
+        )
+    advertised = Address(
+        settings.advertise_host or settings.link_address.host, settings.link_address.port
+    )
     if advertised.host in ("::", "0.0.0.0"):  # noqa: S104 - rejected, not bound
-        problems.append(f"other replicas cannot connect to {advertised}; set ANVILMQ_ADVERTISE_HOST to this host's IP")
+        problems.append(
+            f"other replicas cannot connect to {advertised}; set ANVILMQ_ADVERTISE_HOST to this host's IP"
+        )
     elif settings.link_address.is_loopback and not advertised.is_loopback:
         problems.append(
             f"other replicas cannot connect to {advertised}; set ANVILMQ_LINK_ADDRESS=[::]:{advertised.port}"

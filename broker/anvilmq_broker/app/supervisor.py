@@ -1,8 +1,9 @@
 """Starts, monitors and stops the engine and gateway processes.
 
-A child that crashes is restarted with increasing delays. If it crashes five times in a minute, the broker exits with
-code 1. If a child reports a startup error, the broker exits with code 78. There are two exceptions. A gateway that
-fails to restart is retried while the other gateways keep serving, and the engine is retried while its volume is full.
+A child that crashes is restarted with increasing delays. If it crashes five times in a minute, the
+broker exits with code 1. If a child reports a startup error, the broker exits with code 78. There
+are two exceptions. A gateway that fails to restart is retried while the other gateways keep
+serving, and the engine is retried while its volume is full.
 
 On PostgreSQL, restarts that are caused by a failover or a database outage do not count as crashes.
 """
@@ -49,10 +50,13 @@ _HEARTBEAT_INTERVAL_S: Final = 0.6
 class Supervisor:
     """Runs the broker's processes. `runtime_dirs` lists the preferred locations for the engine's socket.
 
-    If `waits_for_space` is false, a volume that is already full when the broker starts is a startup error.
+    If `waits_for_space` is false, a volume that is already full when the broker starts is a startup
+    error.
     """
 
-    def __init__(self, settings: Settings, runtime_dirs: list[Path], *, waits_for_space: bool = True) -> None:
+    def __init__(
+        self, settings: Settings, runtime_dirs: list[Path], *, waits_for_space: bool = True
+    ) -> None:
         self._waits_for_space = waits_for_space
         self._settings = settings
         self._runtime_dirs = runtime_dirs
@@ -87,7 +91,9 @@ class Supervisor:
             try:
                 http = await probes.start()
             except OSError as error:
-                raise AddressTaken(f"ANVILMQ_HTTP_ADDRESS {self._settings.http_address}: {error.strerror}") from error
+                raise AddressTaken(
+                    f"ANVILMQ_HTTP_ADDRESS {self._settings.http_address}: {error.strerror}"
+                ) from error
             self._watch_signals()
             self._log.info(
                 "broker_starting",
@@ -108,7 +114,9 @@ class Supervisor:
                 await probes.stop()
             return self._exit_code
 
-    async def _start_link_server(self, stack: contextlib.AsyncExitStack, engine_socket: Path) -> int:
+    async def _start_link_server(
+        self, stack: contextlib.AsyncExitStack, engine_socket: Path
+    ) -> int:
         """Listen for other replicas and return the port, or return 0 if the broker runs alone."""
         if (credentials := self._replica.credentials) is None:
             return 0
@@ -117,14 +125,18 @@ class Supervisor:
         try:
             port = await server.start(self._settings.link_address)
         except OSError as error:
-            raise AddressTaken(f"ANVILMQ_LINK_ADDRESS {self._settings.link_address}: {error.strerror}") from error
+            raise AddressTaken(
+                f"ANVILMQ_LINK_ADDRESS {self._settings.link_address}: {error.strerror}"
+            ) from error
         stack.push_async_callback(server.stop)
         return port
 
     def _start_children(self, grpc: Address, engine_socket: Path, link_port: int) -> None:
         roles = [("engine", 0), *(("gateway", index) for index in range(self._settings.gateways))]
         for role, index in roles:
-            start = Start(role, index, self._settings, str(engine_socket), grpc.host, grpc.port, link_port)
+            start = Start(
+                role, index, self._settings, str(engine_socket), grpc.host, grpc.port, link_port
+            )
             task = asyncio.create_task(self._supervise(start))
             self._tasks.add(task)
             task.add_done_callback(self._on_task_done)
@@ -132,7 +144,8 @@ class Supervisor:
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            # The process could not be spawned, for example because memory or file descriptors ran out.
+            # The process could not be spawned, for example because memory or file descriptors ran
+            # out.
             self._finish(1, Fatal("child_not_started", f"{type(error).__name__}: {error}"))
 
     async def _supervise(self, start: Start) -> None:
@@ -161,11 +174,15 @@ class Supervisor:
             startup_errors = 0
             self._health.restarts[start.process] += 1
             if code == EXIT_RESTART or child.restart_requested:
-                self._log.warning("child_restarting", child=start.process, unresponsive=child.restart_requested)
+                self._log.warning(
+                    "child_restarting", child=start.process, unresponsive=child.restart_requested
+                )
                 continue
             if code == heap.EXIT_MEMORY_EXCEEDED:
                 # Clients can cause this exit, so it must not count towards stopping the broker.
-                self._log.error("gateway_memory_exceeded", child=start.process, setting="ANVILMQ_GATEWAY_MEMORY")
+                self._log.error(
+                    "gateway_memory_exceeded", child=start.process, setting="ANVILMQ_GATEWAY_MEMORY"
+                )
                 continue
             now = time.monotonic()
             deaths.append(now)
@@ -182,13 +199,17 @@ class Supervisor:
         if fatal is not None and fatal.reason == "storage_full":
             return self._health.started or self._waits_for_space
         # A database server can be unavailable for a while, for example during a failover.
-        return self._health.started and (start.role == "gateway" or self._settings.store == "postgres")
+        return self._health.started and (
+            start.role == "gateway" or self._settings.store == "postgres"
+        )
 
     def _record_startup_error(self, child: Child) -> None:
         self._health.restarts[child.name] += 1
         fatal = child.fatal or Fatal("unknown", "the process exited without giving a reason")
         self._failed_to_start[child.name] = fatal
-        self._log.error("child_start_refused", child=child.name, reason=fatal.reason, text=fatal.message)
+        self._log.error(
+            "child_start_refused", child=child.name, reason=fatal.reason, text=fatal.message
+        )
 
     def _on_readiness_change(self) -> None:
         for child in self._children.values():
@@ -197,7 +218,9 @@ class Supervisor:
         self._replica.route_gateways()
         if self._health.is_ready() and not self._health.started:
             self._health.started = True
-            self._log.info("broker_ready", pid_of={child.name: child.pid for child in self._children.values()})
+            self._log.info(
+                "broker_ready", pid_of={child.name: child.pid for child in self._children.values()}
+            )
 
     async def _send_heartbeats(self) -> None:
         """Ping the children periodically, because a frozen process cannot report its own failure."""
@@ -238,7 +261,9 @@ class Supervisor:
         engine_s = min(ENGINE_STOP_S, grace_s / 2)
         gateways = [child for child in self._children.values() if child.name != "engine"]
         await self._stop_children(gateways, grace_s - engine_s)
-        await self._stop_children([child for child in self._children.values() if child.name == "engine"], engine_s)
+        await self._stop_children(
+            [child for child in self._children.values() if child.name == "engine"], engine_s
+        )
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -31,20 +31,30 @@ def create_backup(
 ) -> Manifest:
     """Back up a database, which may be in use, to a directory or S3 prefix. Raise BackupError on failure.
 
-    `last_sequence` belongs to the last backup that this data directory knows of. If the location has a later backup
-    of the same database, the directory is a copy or was rolled back, so the new backup gets a new database ID.
+    `last_sequence` belongs to the last backup that this data directory knows of. If the location
+    has a later backup of the same database, the directory is a copy or was rolled back, so the new
+    backup gets a new database ID.
     """
-    with reporting(f"back up to {url}"), snapshot.staging_directory(staging_path(data_dir, url)) as staging:
+    with (
+        reporting(f"back up to {url}"),
+        snapshot.staging_directory(staging_path(data_dir, url)) as staging,
+    ):
         location, name = open_location(url), backup_name(now_ms, label)
         journal.delete_orphans(data_dir, location)
         existing = location.backups()
         if any(backup.name == name for backup in existing):
             raise BackupError(f"{url} already contains {name}; try again")
-        own = [backup.sequence for backup in existing if backup.manifest and backup.manifest.store_id == store_id]
+        own = [
+            backup.sequence
+            for backup in existing
+            if backup.manifest and backup.manifest.store_id == store_id
+        ]
         if last_sequence is not None and max(own, default=0) > last_sequence:
             store_id = history.new_id()
         database = staging / f"{name}.db"
-        contents = snapshot.copy(data_dir, database, on_progress, spare_bytes=_spare_bytes(data_dir, staging))
+        contents = snapshot.copy(
+            data_dir, database, on_progress, spare_bytes=_spare_bytes(data_dir, staging)
+        )
         with database.open("rb") as file:
             sha256 = hashlib.file_digest(file, "sha256").hexdigest()
         manifest = Manifest(
@@ -57,7 +67,9 @@ def create_backup(
             store_id=store_id,
             scheduled=scheduled,
             inconsistencies=contents.inconsistencies,
-            sequence=max(now_ms, (last_sequence or 0) + 1, existing[0].sequence + 1 if existing else 0),
+            sequence=max(
+                now_ms, (last_sequence or 0) + 1, existing[0].sequence + 1 if existing else 0
+            ),
         )
         with journal.changing(data_dir, name):
             _publish(location, database, manifest, on_progress)
@@ -69,7 +81,9 @@ def staging_path(data_dir: Path, url: str) -> Path:
     if "://" in url:
         return data_dir / volume.STAGING
     # Several brokers may share the directory.
-    broker = hashlib.sha256(repr((socket.gethostname(), data_dir.resolve())).encode()).hexdigest()[:16]
+    broker = hashlib.sha256(repr((socket.gethostname(), data_dir.resolve())).encode()).hexdigest()[
+        :16
+    ]
     return Path(url) / f".{broker}.tmp"
 
 
@@ -77,11 +91,15 @@ def apply_retention(data_dir: Path, url: str, latest: Manifest, keep: int) -> No
     """Delete the oldest scheduled backups of the same database until `keep` remain, including `latest`."""
     with reporting(f"delete old backups from {url}"):
         location = open_location(url)
-        # Leave a backup alone if its manifest is unreadable, because it may belong to another database.
+        # Leave a backup alone if its manifest is unreadable, because it may belong to another
+        # database.
         earlier = [
             name
             for sequence, name, manifest in location.backups()
-            if manifest and manifest.scheduled and manifest.store_id == latest.store_id and sequence < latest.sequence
+            if manifest
+            and manifest.scheduled
+            and manifest.store_id == latest.store_id
+            and sequence < latest.sequence
         ]
         for name in earlier[keep - 1 :]:
             with journal.changing(data_dir, name):
@@ -94,7 +112,9 @@ def _spare_bytes(data_dir: Path, staging: Path) -> int:
     return volume.floor_bytes(total) if staging.stat().st_dev == data_dir.stat().st_dev else 0
 
 
-def _publish(location: Location, database: Path, manifest: Manifest, on_progress: OnProgress) -> None:
+def _publish(
+    location: Location, database: Path, manifest: Manifest, on_progress: OnProgress
+) -> None:
     manifest_file = database.with_suffix(".json")
     manifest_file.write_bytes(msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
     try:

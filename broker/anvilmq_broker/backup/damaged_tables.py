@@ -29,8 +29,8 @@ _MESSAGEPACK_COLUMNS: Final = frozenset({
 def copy(db: StdlibConnection, table: Table) -> list[range] | None:
     """Copy a table. Return None if it is intact, and otherwise the ranges of row IDs that may have lost rows.
 
-    A scan stops at a damaged page. Probes at growing distances then find a readable row beyond it, and a backward scan
-    from there finds where the damage ends.
+    A scan stops at a damaged page. Probes at growing distances then find a readable row beyond it,
+    and a backward scan from there finds where the damage ends.
     """
     columns = "SELECT name FROM pragma_table_info(?, ?)"
     if db.execute(columns, (table.name, "damaged")) != db.execute(columns, (table.name, "main")):
@@ -42,12 +42,16 @@ def copy(db: StdlibConnection, table: Table) -> list[range] | None:
         low, high = ranges.pop()
         if (low := _scan(db, table, low, high, step=1)) > high:
             continue
-        if readable := next(filter(None, (_seek(db, table, rowid, high) for rowid in _probes(low, high))), None):
+        if readable := next(
+            filter(None, (_seek(db, table, rowid, high) for rowid in _probes(low, high))), None
+        ):
             ranges += [(readable, high), (low, _scan(db, table, low, readable - 1, step=-1))]
     is_complete = _is_complete(db, table.name)
     if not _delete_garbled(db, table, is_damaged=not is_complete) and is_complete:
         return None
-    rowids = (rowid for (rowid,) in db.execute(f"SELECT rowid FROM main.{table.name} ORDER BY rowid"))
+    rowids = (
+        rowid for (rowid,) in db.execute(f"SELECT rowid FROM main.{table.name} ORDER BY rowid")
+    )
     holes = (range(before + 1, after) for before, after in pairwise((0, *rowids, _MAX_ROWID)))
     return [hole for hole in holes if hole and not _was_empty(db, table.name, hole)]
 
@@ -56,7 +60,13 @@ def missing_keys(db: Connection, table: str, columns: str, index: str = "") -> s
     """Return a query for the keys of the rows that were not copied intact, which it reads from `index` or a unique one."""
     if not (index := index or _unique_index(db, table)):
         raise Corrupt("its schema is unreadable")
-    keys = ["rowid", *(name for (name,) in db.execute("SELECT name FROM pragma_index_info(?, 'main')", (index,)))]
+    keys = [
+        "rowid",
+        *(
+            name
+            for (name,) in db.execute("SELECT name FROM pragma_index_info(?, 'main')", (index,))
+        ),
+    ]
     is_same = " AND ".join(f"copied.{key} = original.{key}" for key in keys)
     return (
         f"SELECT {columns} FROM damaged.{table} AS original INDEXED BY {index} "
@@ -65,7 +75,10 @@ def missing_keys(db: Connection, table: str, columns: str, index: str = "") -> s
 
 
 def _unique_index(db: Connection, table: str) -> str:
-    rows = db.execute("SELECT name FROM pragma_index_list(?, 'damaged') WHERE origin <> 'c' ORDER BY origin", (table,))
+    rows = db.execute(
+        "SELECT name FROM pragma_index_list(?, 'damaged') WHERE origin <> 'c' ORDER BY origin",
+        (table,),
+    )
     return rows[0][0] if rows else ""
 
 
@@ -87,7 +100,10 @@ def _was_empty(db: Connection, table: str, hole: range) -> bool:
     start = f"WHERE rowid >= {hole.start - 1}" if hole.start > 1 else ""
     with suppress(Corrupt):
         return (
-            db.execute(f"SELECT rowid FROM damaged.{table} NOT INDEXED {start} LIMIT {2 if start else 1}") == expected
+            db.execute(
+                f"SELECT rowid FROM damaged.{table} NOT INDEXED {start} LIMIT {2 if start else 1}"
+            )
+            == expected
         )
     return False
 
@@ -124,7 +140,8 @@ def _scan(db: Connection, table: Table, low: int, high: int, *, step: int) -> in
     columns, limit = f"rowid, {table.column_list}", _PAGE_SIZE
     sql = (
         f"INSERT INTO main.{table.name} ({columns}) SELECT {columns} FROM damaged.{table.name} NOT INDEXED "
-        # The second condition skips overwritten row IDs, which SQLite would otherwise assume to be in order.
+        # The second condition skips overwritten row IDs, which SQLite would otherwise assume to be
+        # in order.
         "WHERE rowid BETWEEN ?1 AND ?2 AND +rowid BETWEEN ?1 AND ?2 "
         f"ORDER BY rowid {'ASC' if step > 0 else 'DESC'} LIMIT ?3 RETURNING rowid"
     )
@@ -136,7 +153,11 @@ def _scan(db: Connection, table: Table, low: int, high: int, *, step: int) -> in
                 break
             limit = 1
         else:
-            low, high = (max(copied, default=high) + 1, high) if step > 0 else (low, min(copied, default=low) - 1)
+            low, high = (
+                (max(copied, default=high) + 1, high)
+                if step > 0
+                else (low, min(copied, default=low) - 1)
+            )
     return low if step > 0 else high
 
 
@@ -147,7 +168,9 @@ def _probes(low: int, high: int) -> Iterator[int]:
 def _seek(db: Connection, table: Table, start: int, high: int) -> int | None:
     """Return the row ID from `start` onward at which a scan can continue, or None if that part is unreadable."""
     try:
-        rows = db.execute(f"SELECT rowid FROM damaged.{table.name} NOT INDEXED WHERE rowid >= ? LIMIT 1", (start,))
+        rows = db.execute(
+            f"SELECT rowid FROM damaged.{table.name} NOT INDEXED WHERE rowid >= ? LIMIT 1", (start,)
+        )
     except _DAMAGE:
         return None
     rowid: int = rows[0][0] if rows and rows[0][0] <= high else start

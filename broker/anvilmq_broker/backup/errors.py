@@ -27,6 +27,11 @@ def reporting(action: str) -> Iterator[None]:
     try:
         yield
     except (OSError, StoreError, StartupError) as error:
-        if isinstance(error, StorageFull) or getattr(error, "errno", 0) in (errno.ENOSPC, errno.EDQUOT):
-            raise NoSpace(f"cannot {action}: the disk is full; free some space or expand the volume") from error
+        if isinstance(error, StorageFull) or getattr(error, "errno", 0) in (
+            errno.ENOSPC,
+            errno.EDQUOT,
+        ):
+            raise NoSpace(
+                f"cannot {action}: the disk is full; free some space or expand the volume"
+            ) from error
         raise BackupError(f"cannot {action}: {error}") from error

@@ -29,13 +29,16 @@ def new_id() -> str:
 
 def after(manifest: Manifest) -> History:
     """Return the record of a backup that has just been created."""
-    return History(manifest.store_id, manifest.created_at_ms, f"{manifest.name}.db", manifest.sequence)
+    return History(
+        manifest.store_id, manifest.created_at_ms, f"{manifest.name}.db", manifest.sequence
+    )
 
 
 def load(data_dir: Path) -> History:
     """Read the record of the last backup.
 
-    If there is none, the database gets a new ID. Earlier backups have a different ID, so retention never deletes them.
+    If there is none, the database gets a new ID. Earlier backups have a different ID, so retention
+    never deletes them.
     """
     try:
         history = msgspec.json.decode((data_dir / _FILE).read_bytes(), type=History)

@@ -1,7 +1,7 @@
 """Removes the incomplete jobs and flows from a salvaged database, and describes them.
 
-The temporary table `lost` starts with the jobs that have lost a row. `unreadable` has what an index knows about the
-jobs whose own row is lost.
+The temporary table `lost` starts with the jobs that have lost a row. `unreadable` has what an index
+knows about the jobs whose own row is lost.
 """
 
 # ruff: noqa: S608 - the names come from the schema
@@ -72,7 +72,8 @@ class LostJob(msgspec.Struct, frozen=True, rename="camel"):
     """The readable details of a job that was left out. The others are empty.
 
     Attributes:
-        in_flow: Whether the job may be part of a flow, even if the flow's ID is unreadable. It must not be added alone.
+        in_flow: Whether the job may be part of a flow, even if the flow's ID is unreadable. It must
+            not be added alone.
         durable: Whether the job had saved steps, which run again if it is added again.
     """
 
@@ -110,7 +111,8 @@ class LostFlow(msgspec.Struct, frozen=True, rename="camel"):
 def check_values(db: SqliteDatabase) -> None:
     """Mark the jobs whose JSON was overwritten as lost. Put those with other invalid JSON in the table `suspect`.
 
-    SQLite cannot detect damage inside a value. The broker accepts invalid JSON, so that alone does not prove damage.
+    SQLite cannot detect damage inside a value. The broker accepts invalid JSON, so that alone does
+    not prove damage.
     """
     db.execute("CREATE TEMP TABLE suspect (id INTEGER PRIMARY KEY)")
     for table, column in (("job_bodies", "data"), ("results", "data"), ("checkpoints", "value")):
@@ -119,14 +121,19 @@ def check_values(db: SqliteDatabase) -> None:
             f"AND NOT json_valid(CAST({column} AS TEXT))"
         )
         for rowid, number in db.execute(invalid):
-            ((value,),) = db.connection.execute(f"SELECT {column} FROM {table} WHERE rowid = ?", (rowid,))
+            ((value,),) = db.connection.execute(
+                f"SELECT {column} FROM {table} WHERE rowid = ?", (rowid,)
+            )
             verdict = "lost" if _OVERWRITTEN_JSON.match(value) else "suspect"
             db.connection.execute(f"INSERT OR IGNORE INTO {verdict} VALUES (?)", (number,))
 
 
 def suspect_ids(db: SqliteDatabase) -> list[str]:
     """Return the IDs of the saved jobs that have a value which is not valid JSON."""
-    return [ids.encode(*row) for row in db.execute("SELECT created_ms, id FROM jobs WHERE id IN suspect")]
+    return [
+        ids.encode(*row)
+        for row in db.execute("SELECT created_ms, id FROM jobs WHERE id IN suspect")
+    ]
 
 
 def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[LostFlow]]:
@@ -136,7 +143,10 @@ def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[
     if "jobs" in damaged:
         references = """SELECT t.name, k."from" FROM main.sqlite_schema AS t, pragma_foreign_key_list(t.name, 'main') AS k
             WHERE t.type = 'table' AND k."table" = 'jobs'"""
-        sources = [("members", "id"), ("(SELECT job_id FROM receipts WHERE expires_at IS NULL)", "job_id")]
+        sources = [
+            ("members", "id"),
+            ("(SELECT job_id FROM receipts WHERE expires_at IS NULL)", "job_id"),
+        ]
         for table, column in (*db.execute(references), *sources):
             db.execute(
                 f"INSERT OR IGNORE INTO lost SELECT {column} FROM {table} WHERE {column} NOT IN (SELECT id FROM jobs)"
@@ -144,12 +154,18 @@ def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[
     for statement in (*_REMOVALS, _DESCRIBE):
         db.execute(statement)
     report = _describe(db, has_every_edge="edges" not in damaged)
-    db.execute(f"DELETE FROM receipts WHERE job_id IN lost AND (expires_at IS NULL OR job_id IN ({_TO_REPEAT}))")
+    db.execute(
+        f"DELETE FROM receipts WHERE job_id IN lost AND (expires_at IS NULL OR job_id IN ({_TO_REPEAT}))"
+    )
     db.execute(f"DELETE FROM triggers WHERE job_id IN ({_TO_REPEAT})")
     db.execute("DELETE FROM jobs WHERE id IN lost")
-    while orphans := db.execute('SELECT "table", json_group_array(rowid) FROM pragma_foreign_key_check GROUP BY 1'):
+    while orphans := db.execute(
+        'SELECT "table", json_group_array(rowid) FROM pragma_foreign_key_check GROUP BY 1'
+    ):
         for table, rowids in orphans:
-            db.connection.execute(f"DELETE FROM {table} WHERE rowid IN (SELECT value FROM json_each(?))", (rowids,))
+            db.connection.execute(
+                f"DELETE FROM {table} WHERE rowid IN (SELECT value FROM json_each(?))", (rowids,)
+            )
     return report
 
 
@@ -170,13 +186,23 @@ def _describe(db: SqliteDatabase, *, has_every_edge: bool) -> tuple[list[LostJob
             flow_id=flow_ids.get(flow, ""),
             in_flow=flow is not None or bool(has_no_row and not has_every_edge),
             durable=bool(durable),
-            **{field: value for field, value in zip(_FIELDS, values, strict=True) if value is not None},
+            **{
+                field: value
+                for field, value in zip(_FIELDS, values, strict=True)
+                if value is not None
+            },
         )
 
-    columns = ", ".join(("id", "created_ms", "flow_id", "has_no_row", "durable", "headers", "labels", *_FIELDS))
-    jobs = {row[0]: to_job(row) for row in db.execute(f"SELECT {columns} FROM described ORDER BY id")}
+    columns = ", ".join(
+        ("id", "created_ms", "flow_id", "has_no_row", "durable", "headers", "labels", *_FIELDS)
+    )
+    jobs = {
+        row[0]: to_job(row) for row in db.execute(f"SELECT {columns} FROM described ORDER BY id")
+    }
     return [*jobs.values()], [
-        LostFlow(flow_ids[number], root.name, root.state, root.idempotency_key, template, parameters)
+        LostFlow(
+            flow_ids[number], root.name, root.state, root.idempotency_key, template, parameters
+        )
         for number, _, template, parameters in flows
         for root in [jobs.get(number, LostJob())]
     ]

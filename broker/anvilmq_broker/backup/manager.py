@@ -50,7 +50,9 @@ class BackupManager:
         self._timing = Timing(policy.schedule, clock, self._history.at_ms)
         self._started_ms = 0.0
         self._last_error = ""
-        self._failures = metrics.Counter("anvilmq_backup_failures_total", "Backups that reported an error.")
+        self._failures = metrics.Counter(
+            "anvilmq_backup_failures_total", "Backups that reported an error."
+        )
         self._failures.add((), 0)
         self._task: Task | None = None
         self._respond: Respond | None = None
@@ -62,20 +64,30 @@ class BackupManager:
     def blocks_writes(self) -> bool:
         return self._respond is not None and self._is_compacting()
 
-    def request(self, query: storage.CreateBackup | storage.CompactStorage, respond: Respond) -> None:
+    def request(
+        self, query: storage.CreateBackup | storage.CompactStorage, respond: Respond
+    ) -> None:
         if self._respond is None and self._is_compacting():
             self.close()
         if self._task is not None:
-            message = "another backup or compaction is running; follow it with `anvilmq admin storage`"
+            message = (
+                "another backup or compaction is running; follow it with `anvilmq admin storage`"
+            )
             respond(Rejection("OVERLOADED", message, retry_after_ms=5_000))
             return
         self._respond = respond
-        self._start(self._backup(query.label, 0) if isinstance(query, storage.CreateBackup) else Compaction())
+        self._start(
+            self._backup(query.label, 0)
+            if isinstance(query, storage.CreateBackup)
+            else Compaction()
+        )
 
     def step(self, wrote: bool) -> None:
         monotonic_ms = self._clock.monotonic_ms()
         if self._task is None and (last_ms := self._timing.last_ms()) != self._history.at_ms:
-            self._log.warning("backup_time_corrected", recorded_ms=self._history.at_ms, corrected_ms=last_ms)
+            self._log.warning(
+                "backup_time_corrected", recorded_ms=self._history.at_ms, corrected_ms=last_ms
+            )
             self._record(replace(self._history, at_ms=last_ms))
         if wrote:
             self._reclaim_ms = max(monotonic_ms + IDLE_MS, self._reclaim_backoff_ms)
@@ -134,7 +146,9 @@ class BackupManager:
             "Unix time at which the last successful backup started, or 0 if there is none.",
         )
         last_success.set(self._timing.last_ms() / 1000)
-        scheduled = metrics.Gauge("anvilmq_backup_scheduled", "1 if backups run on a schedule, and 0 otherwise.")
+        scheduled = metrics.Gauge(
+            "anvilmq_backup_scheduled", "1 if backups run on a schedule, and 0 otherwise."
+        )
         scheduled.set(int(self._timing.next_ms() is not None))
         return [last_success.family(), scheduled.family(), self._failures.family()]
 
@@ -163,8 +177,14 @@ class BackupManager:
 
     def _poll(self, task: Task) -> None:
         result = task.poll()
-        if result is None and task.is_copying and self._database.sizes().parts["wal"] > MAX_WAL_BYTES:
-            result = Result(error="the write-ahead log grew too large during the copy; try again under less load")
+        if (
+            result is None
+            and task.is_copying
+            and self._database.sizes().parts["wal"] > MAX_WAL_BYTES
+        ):
+            result = Result(
+                error="the write-ahead log grew too large during the copy; try again under less load"
+            )
         if result is not None:
             self._finish(task.request, result)
 
@@ -172,7 +192,11 @@ class BackupManager:
         if result.inconsistencies:
             text = "restart once with --startup-check always to recompute the counters, and report this as a bug"
             self._log.warning("derived_values_wrong", checks=result.inconsistencies, text=text)
-        response = self._finish_backup(request, result) if isinstance(request, Backup) else self._install_copy(result)
+        response = (
+            self._finish_backup(request, result)
+            if isinstance(request, Backup)
+            else self._install_copy(result)
+        )
         self.close()
         respond, self._respond = self._respond, None
         if respond is not None:
@@ -194,7 +218,9 @@ class BackupManager:
         self._timing.succeeded(manifest.created_at_ms, self._started_ms)
         self._record(history.after(manifest))
         path = self._history.path
-        self._log.info("backup_created", location=self._location, path=path, size_bytes=manifest.size_bytes)
+        self._log.info(
+            "backup_created", location=self._location, path=path, size_bytes=manifest.size_bytes
+        )
         return storage.CreatedBackup(path, manifest.size_bytes, manifest.sha256, self._location)
 
     def _record(self, last: history.History) -> None:
@@ -209,7 +235,10 @@ class BackupManager:
             try:
                 freed_bytes = self._database.install_compact_copy()
             except (Busy, StorageFull) as error:
-                result = Result(error=f"cannot compact the database: {error}", no_space=isinstance(error, StorageFull))
+                result = Result(
+                    error=f"cannot compact the database: {error}",
+                    no_space=isinstance(error, StorageFull),
+                )
             else:
                 self._reclaim_backoff_ms = 0
                 self._log.info("storage_compacted", freed_bytes=freed_bytes)
@@ -219,4 +248,6 @@ class BackupManager:
 
 
 def _rejection(result: Result) -> Rejection:
-    return Rejection("STORAGE_FULL" if result.no_space else "STORAGE_OPERATION_FAILED", result.error)
+    return Rejection(
+        "STORAGE_FULL" if result.no_space else "STORAGE_OPERATION_FAILED", result.error
+    )

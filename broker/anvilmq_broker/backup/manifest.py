@@ -20,8 +20,9 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     Attributes:
         store_id: Identifies the database. Retention only deletes backups of the same database.
         scheduled: Whether the backup schedule created this backup.
-        sequence: Orders the backups in a location. It is the creation time, raised if necessary to exceed the sequence
-            of every earlier backup, so a clock step cannot change the order. Older manifests have none.
+        sequence: Orders the backups in a location. It is the creation time, raised if necessary to
+            exceed the sequence of every earlier backup, so a clock step cannot change the order.
+            Older manifests have none.
         inconsistencies: The checks of derived values, such as counts, that the database failed.
     """
 

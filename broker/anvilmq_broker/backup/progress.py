@@ -11,7 +11,8 @@ class Progress(msgspec.Struct, frozen=True, tag=True):
     """The current step of an operation. `total_bytes` is 0 if the step cannot be measured.
 
     Attributes:
-        output_file: If set, the size of this file replaces `done_bytes`. SQLite reports no progress while it copies.
+        output_file: If set, the size of this file replaces `done_bytes`. SQLite reports no progress
+            while it copies.
     """
 
     step: str

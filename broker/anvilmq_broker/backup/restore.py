@@ -64,8 +64,8 @@ def restore(
             volume.flush_file(database)
             # The rename fails if a broker has created a database in the meantime.
             volume.replace_durably(database.parent, data_dir / "db")
-        # The restore is complete, so ignore errors. The copy gets its own ID, because the original may still exist, and
-        # its backups must not be rotated out by those of the copy.
+        # The restore is complete, so ignore errors. The copy gets its own ID, because the original
+        # may still exist, and its backups must not be rotated out by those of the copy.
         with suppress(OSError):
             history.save(data_dir, replace(history.after(manifest), store_id=history.new_id()))
         return Restored(f"{location.url}/{manifest.name}.db", *contents, on_hold)
@@ -82,9 +82,13 @@ def _reserve(data_dir: Path) -> Iterator[None]:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise DataExists(f"another restore into {data_dir} is running; wait for it to finish") from None
+            raise DataExists(
+                f"another restore into {data_dir} is running; wait for it to finish"
+            ) from None
         if has_data(data_dir):
-            raise DataExists(f"{data_dir} already contains a broker's data; restore into a new or empty directory")
+            raise DataExists(
+                f"{data_dir} already contains a broker's data; restore into a new or empty directory"
+            )
         yield
 
 

@@ -88,14 +88,23 @@ class Salvaged(msgspec.Struct, frozen=True, rename="camel"):
 
 
 def salvage(
-    data_dir: Path, url: str, *, now_ms: int, rng: protocol.RandomSource, on_progress: OnProgress = ignore
+    data_dir: Path,
+    url: str,
+    *,
+    now_ms: int,
+    rng: protocol.RandomSource,
+    on_progress: OnProgress = ignore,
 ) -> Salvaged:
     """Back up what can be read from a stopped broker's database, which is not changed. Raise BackupError on failure."""
     source = data_dir / volume.DATABASE
     if not source.exists():
         raise BackupError(f"{data_dir} has no database; pass the broker's data directory")
     work = create.staging_path(data_dir, url).with_suffix(".salvage")
-    with reporting(f"salvage {data_dir}"), closing(verify.lock(data_dir)), snapshot.staging_directory(work):
+    with (
+        reporting(f"salvage {data_dir}"),
+        closing(verify.lock(data_dir)),
+        snapshot.staging_directory(work),
+    ):
         volume.create_directory((work / volume.DATABASE).parent)
         ignored_commits = damaged_log.count_ignored_commits(data_dir)
         connection = StdlibConnection(work / volume.DATABASE)
@@ -109,15 +118,24 @@ def salvage(
                 lost_work.check_values(db)
                 jobs, flows = lost_work.remove(db, damaged)
                 suspects = lost_work.suspect_ids(db)
-                warnings = [*_warnings(damaged, ignored_commits, jobs, suspects), *_repair_groups(db, now_ms, rng)]
+                warnings = [
+                    *_warnings(damaged, ignored_commits, jobs, suspects),
+                    *_repair_groups(db, now_ms, rng),
+                ]
             except (Corrupt, msgspec.DecodeError) as error:
-                raise BackupError(f"{source} is too damaged to salvage ({error}); restore a backup") from error
-        manifest = create.create_backup(work, url, now_ms=now_ms, label="salvaged", on_progress=on_progress)
+                raise BackupError(
+                    f"{source} is too damaged to salvage ({error}); restore a backup"
+                ) from error
+        manifest = create.create_backup(
+            work, url, now_ms=now_ms, label="salvaged", on_progress=on_progress
+        )
     backup = f"{url.rstrip('/')}/{manifest.name}.db"
     return Salvaged(backup, manifest.job_count, damaged, jobs, warnings, flows, suspects)
 
 
-def _warnings(damaged: list[str], ignored_commits: int, lost: list[LostJob], suspects: list[str]) -> Iterator[str]:
+def _warnings(
+    damaged: list[str], ignored_commits: int, lost: list[LostJob], suspects: list[str]
+) -> Iterator[str]:
     if ignored_commits >= damaged_log.MIN_LOST:
         yield f"{damaged_log.describe(ignored_commits).capitalize()}. The jobs that they added or changed cannot be listed."
     yield from (text for tables, text in CONSEQUENCES.items() if set(tables.split()) & set(damaged))
@@ -134,12 +152,16 @@ def _warnings(damaged: list[str], ignored_commits: int, lost: list[LostJob], sus
 
 
 def _copy_tables(
-    db: SqliteDatabase, connection: StdlibConnection, source: Path, now_ms: int, on_progress: OnProgress
+    db: SqliteDatabase,
+    connection: StdlibConnection,
+    source: Path,
+    now_ms: int,
+    on_progress: OnProgress,
 ) -> list[str]:
     """Copy the readable rows of `source` into the new database, and return the names of the damaged tables.
 
-    Two temporary tables record the damage. `lost` has the jobs that may have lost a row in another table, and
-    `unreadable` has the jobs whose own rows are gone.
+    Two temporary tables record the damage. `lost` has the jobs that may have lost a row in another
+    table, and `unreadable` has the jobs whose own rows are gone.
     """
     run = connection.execute
     steps = migrations.load("sqlite")
@@ -148,13 +170,20 @@ def _copy_tables(
     try:
         run("ATTACH ? AS damaged", (f"{source.absolute().as_uri()}?mode=ro",))
     except StoreError as error:
-        source.open("rb").close()  # SQLite reports a denied file and a damaged schema in the same words.
+        source.open(
+            "rb"
+        ).close()  # SQLite reports a denied file and a damaged schema in the same words.
         raise Corrupt("its schema is unreadable") from error
     ((version,),) = run("PRAGMA damaged.user_version")
     migrations.check_version(version, steps[-1].version)
-    for statement in ("PRAGMA main.synchronous = OFF", "PRAGMA foreign_keys = OFF", "PRAGMA cell_size_check = ON"):
+    for statement in (
+        "PRAGMA main.synchronous = OFF",
+        "PRAGMA foreign_keys = OFF",
+        "PRAGMA cell_size_check = ON",
+    ):
         run(statement)
-    # Copy at the source's schema version, so that the columns match. The later migrations run at the end.
+    # Copy at the source's schema version, so that the columns match. The later migrations run at
+    # the end.
     migrations.migrate(db, steps[: max(version, 1)])
     run("DELETE FROM main.engine")  # Remove the initial row, to make way for the source's.
     run("CREATE TEMP TABLE lost (id INTEGER PRIMARY KEY)")
@@ -195,17 +224,23 @@ def _record_lost_jobs(db: SqliteDatabase, connection: StdlibConnection, gaps: _G
     # In these tables, an index still shows which job each missing row belonged to.
     for name in gaps.keys() & OWNER_COLUMNS:
         try:
-            run(f"INSERT OR IGNORE INTO lost {damaged_tables.missing_keys(connection, name, OWNER_COLUMNS[name])}")
+            run(
+                f"INSERT OR IGNORE INTO lost {damaged_tables.missing_keys(connection, name, OWNER_COLUMNS[name])}"
+            )
         except Corrupt:
             # The index is damaged too, so any job that can have such a row may have lost it.
             if name == "slots":
                 _lose_limited_runs(connection)
                 continue
-            can_have_row = f"traits & {schema.DURABLE}" if name == "checkpoints" else "flow_id IS NOT NULL"
+            can_have_row = (
+                f"traits & {schema.DURABLE}" if name == "checkpoints" else "flow_id IS NOT NULL"
+            )
             run(f"INSERT OR IGNORE INTO lost SELECT id FROM main.jobs WHERE {can_have_row}")
     if "jobs" in gaps:
         with suppress(Corrupt):
-            jobs = damaged_tables.missing_keys(db.connection, "jobs", "id, queue_id, state", "jobs_by_state")
+            jobs = damaged_tables.missing_keys(
+                db.connection, "jobs", "id, queue_id, state", "jobs_by_state"
+            )
             run(f"INSERT OR IGNORE INTO unreadable {jobs}")
 
 
@@ -219,12 +254,20 @@ def _pause_damaged_queues_and_groups(
     """
     run = connection.execute
     if "queues" in gaps:
-        queues = damaged_tables.missing_keys(db.connection, "queues", "rowid, name, ?1, ?1, 'its settings were lost'")
-        run(f"INSERT OR REPLACE INTO main.queues (id, name, created_ms, paused_at, paused_reason) {queues}", (now_ms,))
+        queues = damaged_tables.missing_keys(
+            db.connection, "queues", "rowid, name, ?1, ?1, 'its settings were lost'"
+        )
+        run(
+            f"INSERT OR REPLACE INTO main.queues (id, name, created_ms, paused_at, paused_reason) {queues}",
+            (now_ms,),
+        )
     if "groups" in gaps:
         pause = "INSERT OR IGNORE INTO main.groups (queue_id, group_id, paused_at)"
         with suppress(Corrupt):  # The index may be damaged too.
-            run(f"{pause} {damaged_tables.missing_keys(connection, 'groups', 'queue_id, group_id, ?')}", (now_ms,))
+            run(
+                f"{pause} {damaged_tables.missing_keys(connection, 'groups', 'queue_id, group_id, ?')}",
+                (now_ms,),
+            )
         # In case the index missed some, also recreate any missing group that has unfinished jobs.
         run(
             f"{pause} SELECT queue_id, group_id, ? FROM main.jobs WHERE {_UNFINISHED} AND group_id IS NOT NULL",
@@ -253,9 +296,15 @@ def _lose_limited_runs(connection: StdlibConnection) -> None:
 
 def _repair_groups(db: SqliteDatabase, now_ms: int, rng: protocol.RandomSource) -> list[str]:
     """Pause the groups whose later jobs would overtake a lost one, and queue the next job of the others."""
-    db.execute("CREATE TEMP TABLE saved (queue_id INTEGER, group_id TEXT, jobs, PRIMARY KEY (queue_id, group_id))")
-    db.execute(f"INSERT INTO saved SELECT queue_id, group_id, count(*) FROM jobs WHERE {_UNFINISHED} GROUP BY 1, 2")
-    members = "SELECT jobs FROM saved AS s WHERE s.queue_id = g.queue_id AND s.group_id = g.group_id"
+    db.execute(
+        "CREATE TEMP TABLE saved (queue_id INTEGER, group_id TEXT, jobs, PRIMARY KEY (queue_id, group_id))"
+    )
+    db.execute(
+        f"INSERT INTO saved SELECT queue_id, group_id, count(*) FROM jobs WHERE {_UNFINISHED} GROUP BY 1, 2"
+    )
+    members = (
+        "SELECT jobs FROM saved AS s WHERE s.queue_id = g.queue_id AND s.group_id = g.group_id"
+    )
     paused = db.connection.execute(
         f"UPDATE groups AS g SET paused_at = coalesce(paused_at, ?) WHERE members > coalesce(({members}), 0) "
         "RETURNING group_id, (SELECT name FROM queues WHERE id = queue_id)",
@@ -270,4 +319,7 @@ def _repair_groups(db: SqliteDatabase, now_ms: int, rng: protocol.RandomSource) 
     batch.staged.ended_watches |= {number for (number,) in db.execute(_LOST_WATCHES)}
     progress.advance(batch)
     batch.commit()
-    return [f"Group {group!r} in queue {queue!r} has lost a job and is paused." for group, queue in paused]
+    return [
+        f"Group {group!r} in queue {queue!r} has lost a job and is paused."
+        for group, queue in paused
+    ]

@@ -35,7 +35,9 @@ def staging_directory(path: Path) -> Iterator[Path]:
         shutil.rmtree(path, ignore_errors=True)
 
 
-def copy(data_dir: Path, target: Path, on_progress: OnProgress, *, spare_bytes: int = 0) -> Contents:
+def copy(
+    data_dir: Path, target: Path, on_progress: OnProgress, *, spare_bytes: int = 0
+) -> Contents:
     """Write a consistent, compact copy of a database that may be in use, and check the copy.
 
     Raises:
@@ -64,13 +66,23 @@ def check(path: Path, on_progress: OnProgress) -> Contents:
             raise BackupError(
                 f"the database has schema {version}, but this version supports up to {latest}; upgrade AnvilMQ"
             )
-        problems = [message for (message,) in db.execute("PRAGMA integrity_check(5)") if message != "ok"]
+        problems = [
+            message for (message,) in db.execute("PRAGMA integrity_check(5)") if message != "ok"
+        ]
         orphans = db.execute('SELECT DISTINCT "table" FROM pragma_foreign_key_check')
         problems += [f"broken foreign key in {table}" for (table,) in orphans]
         # The invariants are written for the latest schema. A restore checks them after migrating.
-        violations = invariants.violations(db, structural_only=False) if not problems and version == latest else []
-        problems += [violation for violation in violations if not violation.startswith(invariants.DERIVED)]
+        violations = (
+            invariants.violations(db, structural_only=False)
+            if not problems and version == latest
+            else []
+        )
+        problems += [
+            violation for violation in violations if not violation.startswith(invariants.DERIVED)
+        ]
         if problems:
-            raise BackupError(f"the database is damaged ({'; '.join(problems)}); restore an earlier backup")
+            raise BackupError(
+                f"the database is damaged ({'; '.join(problems)}); restore an earlier backup"
+            )
         ((job_count,),) = db.execute("SELECT count(*) FROM jobs")
         return Contents(version, job_count, violations)

@@ -1,6 +1,7 @@
 """Runs a backup or compaction in a child process, because SQLite cannot be interrupted and libsql holds the GIL.
 
-The child receives its request as a JSON argument, and writes progress reports and one result to stdout as JSON lines.
+The child receives its request as a JSON argument, and writes progress reports and one result to
+stdout as JSON lines.
 """
 
 from __future__ import annotations
@@ -49,7 +50,9 @@ class Task:
     def __init__(self, request: Backup | Compaction, data_dir: Path, lock: int) -> None:
         self.request = request
         self._data_dir = data_dir
-        self._child = readers.spawn(__name__, [str(data_dir), msgspec.json.encode(request).decode()], lock)
+        self._child = readers.spawn(
+            __name__, [str(data_dir), msgspec.json.encode(request).decode()], lock
+        )
         assert self._child.stdout is not None
         self._output = self._child.stdout
         os.set_blocking(self._output.fileno(), False)
@@ -68,13 +71,17 @@ class Task:
         if progress.output_file:
             with suppress(OSError):
                 size = Path(progress.output_file).stat().st_size
-                return Progress(progress.step, min(size, progress.total_bytes), progress.total_bytes)
+                return Progress(
+                    progress.step, min(size, progress.total_bytes), progress.total_bytes
+                )
         return progress
 
     def poll(self) -> Result | None:
         """Read the child's output without blocking, and return the result if it has exited."""
         code = self._child.poll()
-        *lines, self._partial_line = (self._partial_line + (self._output.read() or b"")).split(b"\n")
+        *lines, self._partial_line = (self._partial_line + (self._output.read() or b"")).split(
+            b"\n"
+        )
         for line in lines:
             message = msgspec.json.decode(line, type=Progress | Result)
             if isinstance(message, Progress):
@@ -83,7 +90,9 @@ class Task:
                 self._result = message
         if code is None:
             return None
-        return self._result or Result(error=f"the copying process exited with code {code}; see the broker's log")
+        return self._result or Result(
+            error=f"the copying process exited with code {code}; see the broker's log"
+        )
 
     def close(self) -> None:
         """Kill the child if it is running, and remove its temporary files."""
@@ -116,7 +125,8 @@ def _run(data_dir: Path, request: Backup | Compaction) -> Result:
                 on_progress=_send,
             )
             inconsistencies = manifest.inconsistencies
-            # Record the backup now. If the broker stopped first, it would later mistake it for another copy's backup.
+            # Record the backup now. If the broker stopped first, it would later mistake it for
+            # another copy's backup.
             with suppress(OSError):
                 history.save(data_dir, history.after(manifest))
             if request.keep:

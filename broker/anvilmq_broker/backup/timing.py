@@ -21,14 +21,18 @@ class Timing:
         self._schedule = schedule.parse_cron(expression or "@manual")
         self._clock = clock
         now_ms = clock.wall_ms()
-        self._last_ms = UNKNOWN_TIME_MS if last_ms > now_ms + MAX_STANDSTILL_MS else min(last_ms, now_ms)
+        self._last_ms = (
+            UNKNOWN_TIME_MS if last_ms > now_ms + MAX_STANDSTILL_MS else min(last_ms, now_ms)
+        )
         self._last_monotonic_ms = clock.monotonic_ms() - (now_ms - self._last_ms)
         # Plan from the last backup, so that one missed during downtime runs now.
         self._plan(self._last_ms or now_ms, retry=False)
 
     def last_ms(self) -> int:
         """Return when the last backup started according to the current wall clock, or 0 if there is none."""
-        latest_ms = round(self._clock.wall_ms() - (self._clock.monotonic_ms() - self._last_monotonic_ms))
+        latest_ms = round(
+            self._clock.wall_ms() - (self._clock.monotonic_ms() - self._last_monotonic_ms)
+        )
         if self._last_ms > max(latest_ms + _TOLERANCE_MS, UNKNOWN_TIME_MS):
             self._last_ms = max(latest_ms, UNKNOWN_TIME_MS)
         return self._last_ms

@@ -30,10 +30,16 @@ def verify(source: str, on_progress: OnProgress = ignore) -> Verified:
     with reporting(f"verify {source}"):
         if Path(source, volume.DATABASE).exists():
             with closing(lock(Path(source))):
-                if (lost := damaged_log.count_ignored_commits(Path(source))) >= damaged_log.MIN_LOST:
-                    remedy = "save the earlier ones with `anvilmq admin salvage`, or restore a backup"
+                if (
+                    lost := damaged_log.count_ignored_commits(Path(source))
+                ) >= damaged_log.MIN_LOST:
+                    remedy = (
+                        "save the earlier ones with `anvilmq admin salvage`, or restore a backup"
+                    )
                     raise BackupError(f"{damaged_log.describe(lost)}; {remedy}")
-                return Verified(str(Path(source)), *snapshot.check(Path(source, volume.DATABASE), on_progress))
+                return Verified(
+                    str(Path(source)), *snapshot.check(Path(source, volume.DATABASE), on_progress)
+                )
         with selected_backup(source, on_progress) as (location, manifest):
             file_name = f"{manifest.name}.db"
             if location.directory is not None:

@@ -36,5 +36,10 @@ def next_delay_ms(policy: Backoff, failures: int, spread: float) -> int:
         failures: Number of failed attempts so far, starting at 1.
         spread: A random number in [0, 1).
     """
-    delay = backoff_ms(policy.delay_ms, policy.max_delay_ms, failures, is_exponential=policy.kind is Kind.EXPONENTIAL)
+    delay = backoff_ms(
+        policy.delay_ms,
+        policy.max_delay_ms,
+        failures,
+        is_exponential=policy.kind is Kind.EXPONENTIAL,
+    )
     return delay - int(delay * policy.jitter_permille * spread) // 1_000

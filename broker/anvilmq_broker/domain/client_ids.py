@@ -1,11 +1,12 @@
 """Scoping of client-chosen IDs to the authenticated identity.
 
-The gateway appends a tag for the caller's identity to each producer ID and worker ID, so two identities that choose the
-same ID never share a replayed response, a session or a lease. Claim IDs need no tag because they are looked up together
-with the worker ID. Call `unscoped` wherever an ID is shown to users.
+The gateway appends a tag for the caller's identity to each producer ID and worker ID, so two
+identities that choose the same ID never share a replayed response, a session or a lease. Claim IDs
+need no tag because they are looked up together with the worker ID. Call `unscoped` wherever an ID
+is shown to users.
 
-IDs stored without authentication, or by a release that did not scope them, have no tag. Lookups fall back to that form,
-so a request that is retried across an upgrade is not executed twice.
+IDs stored without authentication, or by a release that did not scope them, have no tag. Lookups
+fall back to that form, so a request that is retried across an upgrade is not executed twice.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-# Clients cannot send control characters in an ID. This one also sorts first, so scoping preserves the order of IDs.
+# Clients cannot send control characters in an ID. This one also sorts first, so scoping preserves
+# the order of IDs.
 _SEPARATOR: Final = "\x1f"
 
 

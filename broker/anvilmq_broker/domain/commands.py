@@ -29,10 +29,27 @@ from anvilmq_broker.domain.messages import (
 )
 
 GroupCommand = groups.PauseGroup | groups.ResumeGroup | groups.UpdateGroup | groups.LimitGroup
-JobCommand = jobs.RetryJob | jobs.DeleteJob | admin.UpdateJob | admin.PromoteJob | admin.RedriveJob | admin.BulkBatch
-JobOutcome = jobs.RetriedJob | jobs.DeletedJobs | admin.EditedJob | admin.RedrivenJob | admin.BulkResult
-FlowCommand = flows.AddFlows | flows.MergeFlow | flows.CancelFlow | flows.RetryFlow | flows.PlanRetry
-FlowOutcome = flows.AddedFlows | flows.MergedFlow | flows.CancelledFlow | flows.RetriedFlow | flows.PlannedRetry
+JobCommand = (
+    jobs.RetryJob
+    | jobs.DeleteJob
+    | admin.UpdateJob
+    | admin.PromoteJob
+    | admin.RedriveJob
+    | admin.BulkBatch
+)
+JobOutcome = (
+    jobs.RetriedJob | jobs.DeletedJobs | admin.EditedJob | admin.RedrivenJob | admin.BulkResult
+)
+FlowCommand = (
+    flows.AddFlows | flows.MergeFlow | flows.CancelFlow | flows.RetryFlow | flows.PlanRetry
+)
+FlowOutcome = (
+    flows.AddedFlows
+    | flows.MergedFlow
+    | flows.CancelledFlow
+    | flows.RetriedFlow
+    | flows.PlannedRetry
+)
 QueueCommand = queues.UpdateQueue | queues.ApplyQueue | queues.ResetQueue | queues.LimitQueue
 TemplateCommand = templates.UpsertTemplate | templates.DeleteTemplate | templates.RunTemplate
 TemplateOutcome = templates.UpsertedTemplate | templates.DeletedTemplate | templates.RanTemplate

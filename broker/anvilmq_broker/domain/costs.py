@@ -6,7 +6,13 @@ from typing import Final
 
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkBatch
-from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, MergeFlow, PlanRetry, RetryFlow
+from anvilmq_broker.domain.messages.flows import (
+    AddFlows,
+    CancelFlow,
+    MergeFlow,
+    PlanRetry,
+    RetryFlow,
+)
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob
 from anvilmq_broker.domain.messages.schedulers import TriggerScheduler
 from anvilmq_broker.domain.messages.templates import RunTemplate, UpsertTemplate

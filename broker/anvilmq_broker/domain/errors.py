@@ -1,7 +1,7 @@
 """The broker's errors and their gRPC status codes.
 
-An invalid command or batch item produces a `Rejection` value instead of an exception, so that the rest of the batch can
-proceed. Exceptions are reserved for failures of the broker itself.
+An invalid command or batch item produces a `Rejection` value instead of an exception, so that the
+rest of the batch can proceed. Exceptions are reserved for failures of the broker itself.
 """
 
 from __future__ import annotations
@@ -124,5 +124,7 @@ _BY_CODE: Final[dict[int, Sequence[str]]] = {
     UNAUTHENTICATED: "TOKEN_MISSING TOKEN_INVALID".split(),
 }
 
-CODES: Final[dict[str, int]] = {reason: code for code, reasons in _BY_CODE.items() for reason in reasons}
+CODES: Final[dict[str, int]] = {
+    reason: code for code, reasons in _BY_CODE.items() for reason in reasons
+}
 """Maps each rejection reason to its gRPC status code."""

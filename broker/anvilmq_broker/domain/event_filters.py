@@ -17,6 +17,9 @@ def may_match(run: Run, wanted: EventFilter) -> bool:
         (not wanted.kinds or run.kind in wanted.kinds)
         and (not wanted.queues or run.queue in wanted.queues)
         and (wanted.job is None or wanted.job.number in run.jobs[::3])
-        and (not wanted.jobs or not wanted.jobs.isdisjoint(map(JobRef, run.jobs[::3], run.jobs[1::3])))
+        and (
+            not wanted.jobs
+            or not wanted.jobs.isdisjoint(map(JobRef, run.jobs[::3], run.jobs[1::3]))
+        )
         and queue_scope.allowed(run.queue, wanted.allowed)
     )

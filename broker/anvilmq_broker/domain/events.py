@@ -51,11 +51,11 @@ class Run(msgspec.Struct, array_like=True):
     """Consecutive events that differ only in their job. Fields that do not apply are zero or empty.
 
     Attributes:
-        jobs: A flat list with the number, creation time and attempt of each job. A scheduler event that created no job
-            has three zeros.
+        jobs: A flat list with the number, creation time and attempt of each job. A scheduler event
+            that created no job has three zeros.
         error: The error type and message, for RETRYING and FAILED events.
-        scheduler: Together with the next three fields, the job's `Links`. To keep writes cheap, most job events omit
-            them, and readers take them from the job's row.
+        scheduler: Together with the next three fields, the job's `Links`. To keep writes cheap,
+            most job events omit them, and readers take them from the job's row.
     """
 
     kind: int
@@ -125,14 +125,35 @@ class Log:
         links: Links | None = None,
     ) -> None:
         """Append the same event for several jobs. The log takes ownership of the `jobs` list."""
-        signature = (kind, queue, name, state, previous_state, worker_id, finish_reason, due_at_ms, matched_by, error)
+        signature = (
+            kind,
+            queue,
+            name,
+            state,
+            previous_state,
+            worker_id,
+            finish_reason,
+            due_at_ms,
+            matched_by,
+            error,
+        )
         self.count += len(jobs) // 3
         if signature == self._last and links is None:
             self.runs[-1].jobs += jobs
             return
         self._last = signature
         run = Run(
-            kind, queue, name, state, previous_state, jobs, worker_id, finish_reason, due_at_ms, matched_by, error
+            kind,
+            queue,
+            name,
+            state,
+            previous_state,
+            jobs,
+            worker_id,
+            finish_reason,
+            due_at_ms,
+            matched_by,
+            error,
         )
         if links is not None:
             run.scheduler, run.tick_ms, run.group_id, run.flow = links
@@ -155,9 +176,13 @@ class Log:
         job: tuple[int, int] = (0, 0),
     ) -> None:
         """Append a scheduler event. `job` is the number and creation time of the job that it created."""
-        self.add_single(Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms))
+        self.add_single(
+            Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms)
+        )
 
-    def add_control(self, kind: Kind, queue: str, group_id: str = "", job: tuple[int, int] = (0, 0)) -> None:
+    def add_control(
+        self, kind: Kind, queue: str, group_id: str = "", job: tuple[int, int] = (0, 0)
+    ) -> None:
         """Append an event about a queue or group. `job` is the number and creation time of the job that caused it."""
         self.add_single(Run(kind, queue, "", 0, 0, [*job, 0], group_id=group_id))
 

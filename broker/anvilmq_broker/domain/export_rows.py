@@ -43,8 +43,18 @@ def event_rows(first: int, at_ms: int, runs: Sequence[events.Run]) -> list[tuple
     Event order is guaranteed only within a job, so sorting makes equivalent commits compare equal.
     """
     flat = [
-        (first, at_ms, number, created, attempt, *msgspec.structs.astuple(run)[:5], *msgspec.structs.astuple(run)[6:])
+        (
+            first,
+            at_ms,
+            number,
+            created,
+            attempt,
+            *msgspec.structs.astuple(run)[:5],
+            *msgspec.structs.astuple(run)[6:],
+        )
         for run in runs
-        for number, created, attempt in zip(run.jobs[::3], run.jobs[1::3], run.jobs[2::3], strict=True)
+        for number, created, attempt in zip(
+            run.jobs[::3], run.jobs[1::3], run.jobs[2::3], strict=True
+        )
     ]
     return sorted(flat, key=itemgetter(2))

@@ -59,7 +59,11 @@ def flow_matches(query: ListFlows, job: Root, template: str, now_ms: int) -> boo
 
 
 def matches(
-    query: JobFilter, job: Listed, labels: dict[str, str] | None, now_ms: int, details: Details = _NO_DETAILS
+    query: JobFilter,
+    job: Listed,
+    labels: dict[str, str] | None,
+    now_ms: int,
+    details: Details = _NO_DETAILS,
 ) -> bool:
     """Return whether a job meets every condition of the filter. Time bounds are exclusive."""
     return (
@@ -87,7 +91,8 @@ def matches(
 def definition_matches(query: ListSchedulers, name: str, queue: str, template: str = "") -> bool:
     """Return whether a scheduler matches the query.
 
-    A scheduler that runs a template has no queue, so it is visible only to tokens that are authorized for all queues.
+    A scheduler that runs a template has no queue, so it is visible only to tokens that are
+    authorized for all queues.
     """
     return (
         name.startswith(query.name_prefix)
@@ -114,8 +119,14 @@ def _in_time_range(query: JobFilter, job: Listed) -> bool:
     return (
         (not query.created_after_ms or job.created_ms > query.created_after_ms)
         and (not query.created_before_ms or job.created_ms < query.created_before_ms)
-        and (not query.finished_before_ms or (job.terminal and job.finished_at_ms < query.finished_before_ms))
-        and (not query.finished_after_ms or (job.terminal and job.finished_at_ms > query.finished_after_ms))
+        and (
+            not query.finished_before_ms
+            or (job.terminal and job.finished_at_ms < query.finished_before_ms)
+        )
+        and (
+            not query.finished_after_ms
+            or (job.terminal and job.finished_at_ms > query.finished_after_ms)
+        )
     )
 
 
@@ -123,7 +134,10 @@ def _matches_search(query: JobFilter, job: Listed, details: Details) -> bool:
     text = query.search
     if query.search_contents and (text in details.last_error or text.encode() in details.payload):
         return True
-    return any(text in field for field in (job.name, job.key, job.custom_id, ids.encode(job.created_ms, job.number)))
+    return any(
+        text in field
+        for field in (job.name, job.key, job.custom_id, ids.encode(job.created_ms, job.number))
+    )
 
 
 def _matches_error(query: JobFilter, job: Listed, error: str) -> bool:

@@ -1,8 +1,8 @@
 """Encode and decode public job IDs.
 
-An ID is 26 characters of Crockford base32, made of a 48-bit creation time in milliseconds and an 80-bit job number. IDs
-sort by creation time and are not secret. A lookup must match both parts, so an old ID cannot refer to a different job
-if its number is reused after a restore.
+An ID is 26 characters of Crockford base32, made of a 48-bit creation time in milliseconds and an
+80-bit job number. IDs sort by creation time and are not secret. A lookup must match both parts, so
+an old ID cannot refer to a different job if its number is reused after a restore.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The records that replicas exchange during leader election.
 
-Candidate and Leader are stored as JSON and read by other releases, so a new field must have a default.
+Candidate and Leader are stored as JSON and read by other releases, so a new field must have a
+default.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ class Candidate(msgspec.Struct, frozen=True):
     Attributes:
         build: A digest of the message format between the gateways and the engine.
         generation: The rollout number, which decides between incompatible builds.
-        host: The address at which other replicas reach this one. It is empty for a broker without link certificates.
+        host: The address at which other replicas reach this one. It is empty for a broker without
+            link certificates.
     """
 
     name: str
@@ -42,7 +44,8 @@ class Leader(msgspec.Struct, frozen=True):
         backend_pid: The process ID of its PostgreSQL session.
         elected_ms: When it began to serve, according to the database's clock.
         evictions: How many leaders in a row were evicted before this one.
-        first_batch: The number of batches that the database had when it was elected, unless it is an earlier release.
+        first_batch: The number of batches that the database had when it was elected, unless it is
+            an earlier release.
     """
 
     candidate: Candidate

@@ -1,8 +1,9 @@
 """The limit on the nesting of JSON that the broker interprets: progress, error details, parameters and templates.
 
-The depth at which a decoder raises RecursionError depends on the Python version, from about 1,000 on Python 3.11 to
-about 10,000 on Python 3.13. Callers therefore check new input here, and also handle RecursionError. Stored values are
-not checked again, so that anything an earlier release stored keeps running.
+The depth at which a decoder raises RecursionError depends on the Python version, from about 1,000
+on Python 3.11 to about 10,000 on Python 3.13. Callers therefore check new input here, and also
+handle RecursionError. Stored values are not checked again, so that anything an earlier release
+stored keeps running.
 """
 
 from __future__ import annotations
@@ -26,5 +27,7 @@ def is_too_deep(text: str | bytes) -> bool:
     if data.count(b"[") + data.count(b"{") <= MAX_DEPTH:
         return False
     # Once the escaped quotes are removed, every second piece between quotes is outside a string.
-    pieces = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_STEPS, _OTHER_BYTES).split(b'"')
+    pieces = (
+        data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_STEPS, _OTHER_BYTES).split(b'"')
+    )
     return max(accumulate(memoryview(b"".join(pieces[::2])).cast("b"), initial=0)) > MAX_DEPTH

@@ -1,7 +1,7 @@
 """Decide who can change a scheduler, template or queue that a custom resource manages (rule 6.7).
 
-Only the owning resource can change such a definition. A resource that is recreated with the same kind, namespace and
-name takes over, even though its uid is new.
+Only the owning resource can change such a definition. A resource that is recreated with the same
+kind, namespace and name takes over, even though its uid is new.
 """
 
 from __future__ import annotations
@@ -11,9 +11,13 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.owners import Owner
 
 
-def check_delete(kind: str, name: str, stored: Owner | None, caller: Owner | None) -> Rejection | None:
+def check_delete(
+    kind: str, name: str, stored: Owner | None, caller: Owner | None
+) -> Rejection | None:
     """Reject the deletion of an owned definition by a caller that does not identify itself as an owner."""
-    return rejections.owned_by_crd(name, stored, "delete", kind) if stored and caller is None else None
+    return (
+        rejections.owned_by_crd(name, stored, "delete", kind) if stored and caller is None else None
+    )
 
 
 def is_owner(stored: Owner | None, owner: Owner) -> bool:
@@ -21,7 +25,9 @@ def is_owner(stored: Owner | None, owner: Owner) -> bool:
     return stored is not None and stored.uid == owner.uid
 
 
-def check_upsert(kind: str, name: str, stored: Owner | None, caller: Owner | None, *, adopt: bool) -> Rejection | None:
+def check_upsert(
+    kind: str, name: str, stored: Owner | None, caller: Owner | None, *, adopt: bool
+) -> Rejection | None:
     """Return a rejection if the caller is not allowed to change an existing definition.
 
     Args:
@@ -43,7 +49,10 @@ def check_upsert(kind: str, name: str, stored: Owner | None, caller: Owner | Non
 def is_stale(stored: Owner | None, caller: Owner | None) -> bool:
     """Return whether the request comes from an older generation of the owning resource."""
     return (
-        stored is not None and caller is not None and stored.uid == caller.uid and caller.generation < stored.generation
+        stored is not None
+        and caller is not None
+        and stored.uid == caller.uid
+        and caller.generation < stored.generation
     )
 
 

@@ -19,7 +19,10 @@ from anvilmq_broker.domain.state import State
 def job_not_found(ref: JobRef) -> Rejection:
     job_id = ids.encode(ref.created_ms, ref.number)
     return Rejection(
-        "JOB_NOT_FOUND", f"job {job_id} not found; it was removed or never existed", "job_id", {"job_id": job_id}
+        "JOB_NOT_FOUND",
+        f"job {job_id} not found; it was removed or never existed",
+        "job_id",
+        {"job_id": job_id},
     )
 
 
@@ -39,7 +42,8 @@ def lease_lost(lease: LeaseRef | Settlement, holder: Job | None) -> Rejection:
             "job_id": job_id,
             "state": holder.state.name if holder else "",
             "worker_id": unscoped(holder.worker_id) if holder and holder.token else "",
-            # The gateway uses the queue name to decide whether the caller may see the other details, then removes it.
+            # The gateway uses the queue name to decide whether the caller may see the other
+            # details, then removes it.
             **({"queue": holder.queue} if holder else {}),
         },
     )
@@ -54,7 +58,10 @@ def children_pending(job: Job) -> Rejection:
 def job_state(job: Job, wanted: str) -> Rejection:
     """Reject an operation that the job's state does not allow. `wanted` describes the jobs that it applies to."""
     return _wrong_state(
-        "JOB_STATE", job, f"is {job.state.name.lower()}; this operation applies only to {wanted}", "job_id"
+        "JOB_STATE",
+        job,
+        f"is {job.state.name.lower()}; this operation applies only to {wanted}",
+        "job_id",
     )
 
 
@@ -66,7 +73,9 @@ def needed_by_workflow(job: Job) -> Rejection:
 
 def suspended(job: Job) -> Rejection:
     """Reject a new due time for a job whose handler decides when it runs again."""
-    return _wrong_state("JOB_STATE", job, "was suspended by its handler; promote it to end a sleep", "job_id")
+    return _wrong_state(
+        "JOB_STATE", job, "was suspended by its handler; promote it to end a sleep", "job_id"
+    )
 
 
 def signal_exists(job: Job, name: str) -> Rejection:
@@ -75,7 +84,9 @@ def signal_exists(job: Job, name: str) -> Rejection:
 
 
 def message_exists(job: Job, message_id: str) -> Rejection:
-    text = f"has already received a different message with the ID {message_id!r}; use a new message ID"
+    text = (
+        f"has already received a different message with the ID {message_id!r}; use a new message ID"
+    )
     return _wrong_state("SIGNAL_EXISTS", job, text, "message_id")
 
 
@@ -87,7 +98,9 @@ def in_ordering_delay(job: Job) -> Rejection:
 
 def job_active(job: Job) -> Rejection:
     """Reject a deletion because the job or one of its descendants is running."""
-    return _wrong_state("JOB_ACTIVE", job, "is active; cancel it and wait for it to finish, or set force", "job_id")
+    return _wrong_state(
+        "JOB_ACTIVE", job, "is active; cancel it and wait for it to finish, or set force", "job_id"
+    )
 
 
 def cannot_redrive(job: Job, problem: str) -> Rejection:
@@ -133,7 +146,11 @@ def cleanup_pending(job: Job) -> Rejection:
 
 def no_signal_step(target: Job, name: str, names: list[str]) -> Rejection:
     """Reject a signal that no step of a graph would ever receive."""
-    remedy = f"send one of these to the flow: {', '.join(names[:10])}" if names else "the flow has no signal steps"
+    remedy = (
+        f"send one of these to the flow: {', '.join(names[:10])}"
+        if names
+        else "the flow has no signal steps"
+    )
     message = f"name: {ids.encode(target.created_ms, target.number)} does not wait for a signal {name!r}; {remedy}"
     return Rejection("INVALID_FIELD", message, "name")
 
@@ -152,7 +169,9 @@ def ambiguous_signal(name: str, example: Job) -> Rejection:
 
 def graph_incomplete(job: Job) -> Rejection:
     """Reject a retry in a finished graph that has lost some of its jobs."""
-    problem = "cannot be retried, because other jobs of its flow have been removed; run the flow again"
+    problem = (
+        "cannot be retried, because other jobs of its flow have been removed; run the flow again"
+    )
     return _wrong_state("JOB_STATE", job, problem, "job_id")
 
 
@@ -170,7 +189,11 @@ def key_held(job: Job, holder: JobRef) -> Rejection:
 def custom_id_in_use(new: NewJob, holder: JobRef | None) -> Rejection:
     """Reject a flow node whose custom ID belongs to an existing job, or to another node if `holder` is None."""
     job_id = ids.encode(holder.created_ms, holder.number) if holder else ""
-    remedy = f"by job {job_id}; remove that job or choose another ID" if holder else "twice; give each job its own ID"
+    remedy = (
+        f"by job {job_id}; remove that job or choose another ID"
+        if holder
+        else "twice; give each job its own ID"
+    )
     message = f"custom ID {new.custom_id!r} is used in queue {new.queue!r} {remedy}"
     metadata = {"queue": new.queue, "custom_id": new.custom_id, "job_id": job_id}
     return Rejection("CUSTOM_ID_IN_USE", message, "custom_id", metadata)
@@ -178,12 +201,19 @@ def custom_id_in_use(new: NewJob, holder: JobRef | None) -> Rejection:
 
 def flow_not_found(ref: JobRef) -> Rejection:
     job_id = ids.encode(ref.created_ms, ref.number)
-    return Rejection("FLOW_NOT_FOUND", f"{job_id} is not a flow or a job in a flow", "flow_id", {"flow_id": job_id})
+    return Rejection(
+        "FLOW_NOT_FOUND",
+        f"{job_id} is not a flow or a job in a flow",
+        "flow_id",
+        {"flow_id": job_id},
+    )
 
 
 def queue_not_authorized(queue: str) -> Rejection:
     """Reject access to a queue. The gateway adds the token's name and the required scope."""
-    return Rejection("SCOPE_MISSING", f"token is not authorized for queue {queue!r}", metadata={"queue": queue})
+    return Rejection(
+        "SCOPE_MISSING", f"token is not authorized for queue {queue!r}", metadata={"queue": queue}
+    )
 
 
 def shared_slots_not_authorized() -> Rejection:
@@ -219,13 +249,17 @@ def flow_target_terminal(job: Job) -> Rejection:
 
 def flow_target_active(job: Job) -> Rejection:
     return _wrong_state(
-        "FLOW_TARGET_ACTIVE", job, "is active, so only the worker that holds its lease can add children"
+        "FLOW_TARGET_ACTIVE",
+        job,
+        "is active, so only the worker that holds its lease can add children",
     )
 
 
 def _wrong_state(reason: str, job: Job, problem: str, field: str = "") -> Rejection:
     job_id = ids.encode(job.created_ms, job.number)
-    return Rejection(reason, f"job {job_id} {problem}", field, {"job_id": job_id, "state": job.state.name})
+    return Rejection(
+        reason, f"job {job_id} {problem}", field, {"job_id": job_id, "state": job.state.name}
+    )
 
 
 def flow_child_exists(target: Job, key: str, child: JobRef, field: str) -> Rejection:
@@ -235,9 +269,7 @@ def flow_child_exists(target: Job, key: str, child: JobRef, field: str) -> Rejec
         "key": key,
         "job_id": ids.encode(child.created_ms, child.number),
     }
-    message = (
-        f"job {metadata['target_job_id']} already has a child {key!r}; repeat the original merge or use another key"
-    )
+    message = f"job {metadata['target_job_id']} already has a child {key!r}; repeat the original merge or use another key"
     return Rejection("FLOW_CHILD_EXISTS", message, field, metadata)
 
 
@@ -247,9 +279,7 @@ def flow_too_large(nodes: int, limit: int) -> Rejection:
 
 
 def flow_too_deep(depth: int, limit: int) -> Rejection:
-    message = (
-        f"the flow would have {depth} levels, but the limit is {limit}; flatten it or raise ANVILMQ_MAX_FLOW_DEPTH"
-    )
+    message = f"the flow would have {depth} levels, but the limit is {limit}; flatten it or raise ANVILMQ_MAX_FLOW_DEPTH"
     return Rejection("FLOW_TOO_DEEP", message, metadata={"value": str(depth), "limit": str(limit)})
 
 
@@ -352,7 +382,9 @@ def owned_by_crd(name: str, owner: Owner, verb: str, kind: str = "scheduler") ->
     )
 
 
-def name_conflict(name: str, holder: Owner | None, field: str = "scheduler.name", kind: str = "scheduler") -> Rejection:
+def name_conflict(
+    name: str, holder: Owner | None, field: str = "scheduler.name", kind: str = "scheduler"
+) -> Rejection:
     """Reject a resource's attempt to change a definition that it does not own. `holder` is the owner, if any."""
     if holder is None:
         return Rejection(
@@ -386,7 +418,9 @@ def template_in_use(name: str, scheduler: str) -> Rejection:
 
 def revision_mismatch(revision: str) -> Rejection:
     """Reject a run that expects a different version of the template. `revision` is the stored spec hash."""
-    message = f"the stored template has a different spec hash, {revision!r}; fetch it again and retry"
+    message = (
+        f"the stored template has a different spec hash, {revision!r}; fetch it again and retry"
+    )
     return Rejection("REVISION_MISMATCH", message, "expected_spec_hash", {"revision": revision})
 
 
@@ -399,7 +433,9 @@ def no_target(name: str) -> Rejection:
 
 
 def constraint_violated(name: str) -> Rejection:
-    return Rejection("INVALID_FIELD", f"a value violates the database constraint {name}; correct it and retry")
+    return Rejection(
+        "INVALID_FIELD", f"a value violates the database constraint {name}; correct it and retry"
+    )
 
 
 def unexpected(error: Exception) -> Rejection:

@@ -21,8 +21,12 @@ TERMINAL = frozenset({State.COMPLETED, State.FAILED, State.CANCELLED})
 """The states of a finished job. Database constraints rely on these having the highest values."""
 
 TRANSITIONS: dict[State, frozenset[State]] = {
-    State.WAITING: frozenset({State.ACTIVE, State.DELAYED, State.WAITING_CHILDREN, State.FAILED, State.CANCELLED}),
-    State.DELAYED: frozenset({State.ACTIVE, State.WAITING, State.WAITING_CHILDREN, State.FAILED, State.CANCELLED}),
+    State.WAITING: frozenset(
+        {State.ACTIVE, State.DELAYED, State.WAITING_CHILDREN, State.FAILED, State.CANCELLED}
+    ),
+    State.DELAYED: frozenset(
+        {State.ACTIVE, State.WAITING, State.WAITING_CHILDREN, State.FAILED, State.CANCELLED}
+    ),
     State.ACTIVE: frozenset(State),
     State.WAITING_CHILDREN: frozenset({State.WAITING, State.DELAYED, *TERMINAL}),
     State.COMPLETED: frozenset({State.WAITING, State.WAITING_CHILDREN}),
@@ -158,7 +162,8 @@ class DefinitionType(IntEnum):
     QUEUE = 3
 
 
-# These hold an enum value, or 0 when unset. msgspec cannot decode a union of an IntEnum and a literal 0.
+# These hold an enum value, or 0 when unset. msgspec cannot decode a union of an IntEnum and a
+# literal 0.
 StateOrZero = int
 FinishReasonOrZero = int
 SettleOutcomeOrZero = int

@@ -15,7 +15,12 @@ from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
 from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
-from anvilmq_broker.domain.messages.schedulers import FireDue, ReanchorSchedulers, TriggerScheduler, UpsertScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    FireDue,
+    ReanchorSchedulers,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.messages.templates import RunTemplate, UpsertTemplate
 from anvilmq_broker.engine.iteration import Item, Iteration
 
@@ -55,25 +60,34 @@ def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:
 
 
 def _needs_space(command: Command) -> bool:
-    return bool(command.data) if isinstance(command, UpdateJob) else isinstance(command, _NEEDS_SPACE)
+    return (
+        bool(command.data) if isinstance(command, UpdateJob) else isinstance(command, _NEEDS_SPACE)
+    )
 
 
 def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:
     """Reject commands because nothing can be written, and return those that must be postponed instead."""
-    return _reject(iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), _NO_SPACE)
+    return _reject(
+        iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), _NO_SPACE
+    )
 
 
 def reject_for_maintenance(iteration: Iteration, items: list[Item], reason: str) -> list[Item]:
     """Reject adds and claims, and return the remaining items."""
     detail = f" ({reason})" if reason else ""
-    message = f"the broker is in maintenance mode{detail}; wait, or run `anvilmq admin maintenance off`"
+    message = (
+        f"the broker is in maintenance mode{detail}; wait, or run `anvilmq admin maintenance off`"
+    )
     rejection = Rejection("MAINTENANCE", message, retry_after_ms=1_000)
     rejected = (*_CREATES_JOBS, Claim, FireDue)
     return _reject(iteration, items, lambda command: isinstance(command, rejected), rejection)
 
 
 def _reject(
-    iteration: Iteration, items: list[Item], matches: Callable[[Command], bool], rejection: Rejection
+    iteration: Iteration,
+    items: list[Item],
+    matches: Callable[[Command], bool],
+    rejection: Rejection,
 ) -> list[Item]:
     kept = []
     for item in items:
@@ -90,7 +104,8 @@ class Postponed:
     Attributes:
         since_ms: The monotonic time at which writing stopped.
         until_ms: The earliest monotonic time at which to write again.
-        bytes: The size of the commands. It counts towards each iteration's input limit, which keeps it bounded.
+        bytes: The size of the commands. It counts towards each iteration's input limit, which keeps
+            it bounded.
     """
 
     def __init__(self, since_ms: float, delay_ms: float = 0) -> None:

@@ -36,22 +36,34 @@ class Broadcasts:
         self._clock = clock
         self._log: deque[_Entry] = deque()
         self._bytes = 0
-        self._last = clock.wall_ms() * 1_000 + 1  # Cursors from before a restart precede the new log.
+        self._last = (
+            clock.wall_ms() * 1_000 + 1
+        )  # Cursors from before a restart precede the new log.
         self.waiting: dict[str, dict[tuple[str, int, int], tuple[Peer, int, ReadBroadcasts]]] = {}
         self._deadlines: Timers[tuple[str, int, int]] = Timers()
 
     def execute(self, peer: Peer, call: int, query: Broadcast | ReadBroadcasts) -> None:
-        _write(self._send(peer, call, query) if isinstance(query, Broadcast) else self._read(peer, call, query))
+        _write(
+            self._send(peer, call, query)
+            if isinstance(query, Broadcast)
+            else self._read(peer, call, query)
+        )
 
     def _send(self, peer: Peer, call: int, broadcast: Broadcast) -> Responses:
-        size = sum(len(item) + _ITEM_BYTES for item in (broadcast.topic, *broadcast.messages, *broadcast.queues))
+        size = sum(
+            len(item) + _ITEM_BYTES
+            for item in (broadcast.topic, *broadcast.messages, *broadcast.queues)
+        )
         self._last += 1
         self._bytes += size
         self._log.append(_Entry(self._last, self._clock.monotonic_ms(), size, broadcast))
         self._trim()
         polls = self.waiting.get(broadcast.topic, {})
         readers = [key for key, (_, _, query) in polls.items() if _matches(broadcast, query)]
-        return [(peer, call, BroadcastPage([], self._last)), *(self._respond(key, [broadcast]) for key in readers)]
+        return [
+            (peer, call, BroadcastPage([], self._last)),
+            *(self._respond(key, [broadcast]) for key in readers),
+        ]
 
     def _read(self, peer: Peer, call: int, query: ReadBroadcasts) -> Responses:
         self._trim()
@@ -74,9 +86,16 @@ class Broadcasts:
         return self._deadlines.next_ms() if self.waiting else None
 
     def expire_polls(self) -> None:
-        _write([self._respond(key, []) for key in self._deadlines.pop_due(self._clock.monotonic_ms(), 1_000)])
+        _write(
+            [
+                self._respond(key, [])
+                for key in self._deadlines.pop_due(self._clock.monotonic_ms(), 1_000)
+            ]
+        )
 
-    def _respond(self, key: tuple[str, int, int], broadcasts: list[Broadcast]) -> tuple[Peer, int, BroadcastPage]:
+    def _respond(
+        self, key: tuple[str, int, int], broadcasts: list[Broadcast]
+    ) -> tuple[Peer, int, BroadcastPage]:
         self._deadlines.drop(key)
         peer, call, query = self.waiting[key[0]].pop(key)
         if not self.waiting[query.topic]:

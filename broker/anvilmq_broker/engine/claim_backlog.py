@@ -20,7 +20,11 @@ class ClaimBacklog:
 
     def hold(self, peer: Peer, item: Item, iteration: Iteration) -> bool:
         """Keep a claim if it must wait, and return whether it was kept."""
-        if peer not in self._by_peer and iteration.claimed_bytes <= MAX_CLAIMED_BYTES and _has_capacity(peer):
+        if (
+            peer not in self._by_peer
+            and iteration.claimed_bytes <= MAX_CLAIMED_BYTES
+            and _has_capacity(peer)
+        ):
             return False
         self._by_peer.setdefault(peer, OrderedDict())[item.call] = item
         return True

@@ -12,7 +12,12 @@ from anvilmq_broker.store import protocol
 
 
 def respond_or_wait(
-    memory: Memory, clock: Clock, batch: protocol.Batch, iteration: Iteration, item: Item, outcome: Claimed
+    memory: Memory,
+    clock: Clock,
+    batch: protocol.Batch,
+    iteration: Iteration,
+    item: Item,
+    outcome: Claimed,
 ) -> None:
     """Respond with the claimed jobs, or keep the call open if there are none and the caller wants to wait."""
     claim, peer = item.command, item.peer
@@ -41,7 +46,9 @@ def gather(memory: Memory, batch: protocol.Batch, iteration: Iteration) -> None:
         iteration.claims[waiting] = _truncate(memory, batch, iteration, started)
 
 
-def _truncate(memory: Memory, batch: protocol.Batch, iteration: Iteration, started: list[Delivery]) -> list[Delivery]:
+def _truncate(
+    memory: Memory, batch: protocol.Batch, iteration: Iteration, started: list[Delivery]
+) -> list[Delivery]:
     """Return the deliveries that fit in one response, and requeue the rest without counting an attempt."""
     kept = next(split_deliveries(started), [])
     if len(kept) < len(started):

@@ -1,10 +1,11 @@
 """Decides which worker receives the next job from which queue.
 
-Workers grant credit, which is the number of jobs they are willing to receive. The least recently served queue goes
-first. Within a queue, the worker pools that have credit are served round robin. Queues without credit or without ready
-jobs cost nothing.
+Workers grant credit, which is the number of jobs they are willing to receive. The least recently
+served queue goes first. Within a queue, the worker pools that have credit are served round robin.
+Queues without credit or without ready jobs cost nothing.
 
-A slot is a worker's capacity for one job. Its handle is an integer that identifies the worker pool it belongs to.
+A slot is a worker's capacity for one job. Its handle is an integer that identifies the worker pool
+it belongs to.
 """
 
 from __future__ import annotations
@@ -31,8 +32,9 @@ class QueueState:
     """The dispatch state of one queue.
 
     Attributes:
-        ready_at: A lower bound on when the next job can be claimed, or None if the queue is empty. A value that is too
-            early only costs one query, so it is safe to lower it before the commit.
+        ready_at: A lower bound on when the next job can be claimed, or None if the queue is empty.
+            A value that is too early only costs one query, so it is safe to lower it before the
+            commit.
         ring: The pools that may have credit, in round-robin order.
         pools: The pools that serve this queue, with or without credit.
         served: The sequence number of the last assignment from this queue.
@@ -94,7 +96,9 @@ class Dispatcher:
         """Register a pool. It starts with no credit."""
         self._by_handle[pool.slot.handle] = pool
         if handlers:
-            self._handler_limits[pool.slot.handle] = {(limits.queue, limits.name): limits for limits in handlers}
+            self._handler_limits[pool.slot.handle] = {
+                (limits.queue, limits.name): limits for limits in handlers
+            }
         for queue in dict.fromkeys(pool.queues):
             state = self._queue_state(queue)
             state.pools[pool] = None
@@ -166,12 +170,20 @@ class Dispatcher:
     def take_slot(self, queue: str) -> protocol.Slot | None:
         """Reserve a slot so that a new job can start without being queued.
 
-        Return None if no pool has credit, or if the next pool should serve one of its other queues first.
+        Return None if no pool has credit, or if the next pool should serve one of its other queues
+        first.
         """
         state = self._queues.get(queue)
-        if state is None or not state.ring or self.suspended or (pool := self._next_pool(state)) is None:
+        if (
+            state is None
+            or not state.ring
+            or self.suspended
+            or (pool := self._next_pool(state)) is None
+        ):
             return None
-        if (self._ready or self._later) and any(self._goes_before(other, state) for other in pool.queue_states):
+        if (self._ready or self._later) and any(
+            self._goes_before(other, state) for other in pool.queue_states
+        ):
             return None
         self._serve(state, pool)
         slot, taken = pool.slot, self.taken
@@ -211,14 +223,21 @@ class Dispatcher:
         return self._later.next_ms()
 
     def dispatch(
-        self, batch: protocol.Batch, now_ms: int, in_time: Callable[[], bool], effects: list[protocol.Effect]
+        self,
+        batch: protocol.Batch,
+        now_ms: int,
+        in_time: Callable[[], bool],
+        effects: list[protocol.Effect],
     ) -> None:
         """Claim jobs for the pools that have credit, up to the limits of one batch.
 
-        Started jobs are appended to `effects` as they are claimed, so the caller can undo them if a later claim raises.
+        Started jobs are appended to `effects` as they are claimed, so the caller can undo them if a
+        later claim raises.
         """
         jobs = size = 0
-        while jobs < MAX_STARTED and size < MAX_STARTED_BYTES and in_time() and self.has_work(now_ms):
+        while (
+            jobs < MAX_STARTED and size < MAX_STARTED_BYTES and in_time() and self.has_work(now_ms)
+        ):
             plan = self._plan()
             try:
                 while plan and size < MAX_STARTED_BYTES:
@@ -230,7 +249,9 @@ class Dispatcher:
                     for item in started:
                         size += len(item.delivery.data) + item.delivery.checkpoint_bytes
                     if len(started) < len(slots):
-                        self._exhaust(batch, state, _unused(slots, started), now_ms, progressed=bool(started))
+                        self._exhaust(
+                            batch, state, _unused(slots, started), now_ms, progressed=bool(started)
+                        )
                         if len(state.ring) > 1:
                             self._rotate(state, slots, started)
             finally:
@@ -243,7 +264,9 @@ class Dispatcher:
             return
         differing = {}
         for index, effect in enumerate(effects):
-            if type(effect) is protocol.Started and (handlers := self._handler_limits.get(effect.slot.handle)):
+            if type(effect) is protocol.Started and (
+                handlers := self._handler_limits.get(effect.slot.handle)
+            ):
                 delivery = effect.delivery
                 limits = handlers.get((delivery.queue, delivery.name))
                 if limits is not None and (
@@ -274,21 +297,32 @@ class Dispatcher:
         return plan
 
     def _exhaust(
-        self, batch: protocol.Batch, state: QueueState, unused: list[protocol.Slot], now_ms: int, *, progressed: bool
+        self,
+        batch: protocol.Batch,
+        state: QueueState,
+        unused: list[protocol.Slot],
+        now_ms: int,
+        *,
+        progressed: bool,
     ) -> None:
         self._ready.pop(state, None)
         state.ready_at = batch.next_ready_at(state.name)
         if state.ready_at is not None and state.ready_at <= now_ms and not progressed:
-            # The store returned no jobs although some are ready. Retrying within this batch could loop forever.
+            # The store returned no jobs although some are ready. Retrying within this batch could
+            # loop forever.
             state.ready_at = now_ms + 1
         self._return(unused)
         if state.ready_at is not None and state.ring:
             self._watch(state)
 
-    def _rotate(self, state: QueueState, offered: list[protocol.Slot], started: list[protocol.Started]) -> None:
+    def _rotate(
+        self, state: QueueState, offered: list[protocol.Slot], started: list[protocol.Started]
+    ) -> None:
         """Undo the turns that a plan took for unused slots, so that only the pools that received a job move to the back."""
         pools = map(self._by_handle.get, dict.fromkeys([slot.handle for slot in offered]))
-        ring = state.ring = {pool: None for pool in pools if pool is not None and pool in state.ring} | state.ring
+        ring = state.ring = {
+            pool: None for pool in pools if pool is not None and pool in state.ring
+        } | state.ring
         for pool in map(self._by_handle.get, dict.fromkeys([item.slot.handle for item in started])):
             if pool is not None and pool in ring:
                 pool.consecutive = 0
@@ -300,7 +334,11 @@ class Dispatcher:
 
     def _goes_before(self, other: QueueState, state: QueueState) -> bool:
         """Return whether `other` may have ready jobs and was served less recently."""
-        return other.served < state.served and other.ready_at is not None and other.ready_at <= self._now_ms
+        return (
+            other.served < state.served
+            and other.ready_at is not None
+            and other.ready_at <= self._now_ms
+        )
 
     def _next_pool(self, state: QueueState) -> Pool | None:
         """Return the next pool that can receive a job. Pools that cannot are removed from the round-robin order."""
@@ -308,7 +346,9 @@ class Dispatcher:
         while ring:
             pool = next(iter(ring))
             # A prefetched job would start later than a strict limit has counted it (rule 4.2).
-            has_credit = pool.credit > pool.prefetch or (pool.credit and not self._limits_strictly(pool.queues))
+            has_credit = pool.credit > pool.prefetch or (
+                pool.credit and not self._limits_strictly(pool.queues)
+            )
             if has_credit and not pool.paused and not pool.peer.congested:
                 return pool
             del ring[pool]
@@ -319,8 +359,9 @@ class Dispatcher:
     def _serve(self, state: QueueState, pool: Pool) -> None:
         """Consume one credit and move the pool to the back of the round-robin order.
 
-        A pool with more credit than slots is prefetching short jobs, so it stays in front for one job per slot.
-        Otherwise each job would be sent in its own frame, which costs more than running it.
+        A pool with more credit than slots is prefetching short jobs, so it stays in front for one
+        job per slot. Otherwise each job would be sent in its own frame, which costs more than
+        running it.
         """
         self._sequence += 1
         state.served = self._sequence

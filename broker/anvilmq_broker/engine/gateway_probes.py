@@ -28,9 +28,15 @@ class GatewayProbes:
 
     def confirmed_ms(self, due_ms: float | None, now_ms: float) -> float:
         """Return the latest time at which every gateway was running. Start a round if `due_ms` is later but has passed."""
-        if self._round_began_ms is None and due_ms is not None and self._confirmed_ms < due_ms <= now_ms:
+        if (
+            self._round_began_ms is None
+            and due_ms is not None
+            and self._confirmed_ms < due_ms <= now_ms
+        ):
             self._round_began_ms = now_ms
-            self._pending = {peer: at_ms for peer, at_ms in self._pending.items() if not peer.closed}
+            self._pending = {
+                peer: at_ms for peer, at_ms in self._pending.items() if not peer.closed
+            }
             for peer in self._hub.peers():
                 if peer not in self._pending:
                     self._pending[peer] = now_ms
@@ -49,5 +55,7 @@ class GatewayProbes:
         return due_ms if self._round_began_ms is None else self._round_ends_ms()
 
     def _round_ends_ms(self) -> float:
-        silent = (at_ms + MAX_SILENCE_MS for peer, at_ms in self._pending.items() if not peer.closed)
+        silent = (
+            at_ms + MAX_SILENCE_MS for peer, at_ms in self._pending.items() if not peer.closed
+        )
         return max((self._caught_up_ms, *silent))

@@ -1,6 +1,7 @@
 """Decodes messages from the gateways.
 
-Messages that only affect in-memory state are handled immediately. The rest are passed to the loop to be written.
+Messages that only affect in-memory state are handled immediately. The rest are passed to the loop
+to be written.
 
 Commands are passed in chunks, and the loop checks its time and size limits after each chunk.
 """
@@ -56,9 +57,10 @@ _COMPLETE: Final = int(SettleOutcome.COMPLETE)
 class Inbox:
     """Reads frames from the gateway connections and converts them to commands.
 
-    A commit costs about the same for one settlement as for twenty. Completions that nothing is waiting for are
-    therefore deferred. They get a commit of their own after GATHER_MS without a write, or after `linger_ms` if a client
-    is waiting for any result or event. A `linger_ms` of 0 disables deferral.
+    A commit costs about the same for one settlement as for twenty. Completions that nothing is
+    waiting for are therefore deferred. They get a commit of their own after GATHER_MS without a
+    write, or after `linger_ms` if a client is waiting for any result or event. A `linger_ms` of 0
+    disables deferral.
     """
 
     def __init__(
@@ -103,18 +105,24 @@ class Inbox:
     def take(self, iteration: Iteration) -> list[Item]:
         """Return the next chunk of commands, or an empty list if there is nothing to write.
 
-        None of the commands has been acknowledged, so they can be reordered by kind. Progress reports and step results
-        go first because a settlement invalidates their lease token. Settlements go next because they free slots and are
-        cheaper to apply together. Commands of one kind from one connection keep their order.
+        None of the commands has been acknowledged, so they can be reordered by kind. Progress
+        reports and step results go first because a settlement invalidates their lease token.
+        Settlements go next because they free slots and are cheaper to apply together. Commands of
+        one kind from one connection keep their order.
         """
-        if iteration.bytes < MAX_BYTES and (claim := self._claim_backlog.take(iteration)) is not None:
+        if (
+            iteration.bytes < MAX_BYTES
+            and (claim := self._claim_backlog.take(iteration)) is not None
+        ):
             iteration.size += 1
             return [*self.pop_deferred(), claim]
         reports: list[Item] = []
         settlements: list[Item] = []
         others: list[Item] = []
         size, handlers, hub = 0, self._handlers, self._hub
-        while size < CHUNK_ITEMS and iteration.bytes < MAX_BYTES and (frame := hub.take()) is not None:
+        while (
+            size < CHUNK_ITEMS and iteration.bytes < MAX_BYTES and (frame := hub.take()) is not None
+        ):
             peer, payload = frame
             iteration.bytes += len(payload)
             try:
@@ -131,7 +139,8 @@ class Inbox:
                 size += len(message.items)
             elif isinstance(message, AddFlows):
                 others.append(Item(peer, call, message))
-                # An expensive command is set aside, so it must not stop the frames behind it from being read.
+                # An expensive command is set aside, so it must not stop the frames behind it from
+                # being read.
                 size += 1 if costs.is_expensive(message) else costs.node_count(message)
             elif isinstance(message, Report):
                 reports.append(Item(peer, call, message))
@@ -147,7 +156,8 @@ class Inbox:
                 elif (item := handler(peer, call, message, iteration)) is not None:
                     others.append(item)
                 if isinstance(message, Claim | MergeFlow):
-                    # These can load megabytes of payloads or a whole flow, so let the loop check its limits.
+                    # These can load megabytes of payloads or a whole flow, so let the loop check
+                    # its limits.
                     break
         iteration.size += size
         if not (reports or others or iteration.items) and self._can_defer(settlements):
@@ -155,7 +165,11 @@ class Inbox:
             return []
         if not (settlements or self._deferred):
             return [*reports, *others]
-        if not reports and self._keeps_gathering(others or iteration.items) and self._can_defer(settlements):
+        if (
+            not reports
+            and self._keeps_gathering(others or iteration.items)
+            and self._can_defer(settlements)
+        ):
             self._defer(settlements)
             self._restart_linger()
             return others
@@ -177,20 +191,26 @@ class Inbox:
         self._deferred += settlements
 
     def _restart_linger(self) -> None:
-        # A worker may be holding the completion that a client is waiting for until these ones are acknowledged.
+        # A worker may be holding the completion that a client is waiting for until these ones are
+        # acknowledged.
         is_observed = self._memory.watches or self._memory.event_polls.waiting
-        self._linger_deadline_ms = self._clock.monotonic_ms() + (self._linger_ms if is_observed else GATHER_MS)
+        self._linger_deadline_ms = self._clock.monotonic_ms() + (
+            self._linger_ms if is_observed else GATHER_MS
+        )
 
     def _keeps_gathering(self, writes: list[Item]) -> bool:
         """Return whether completions can wait for a later commit than these writes."""
-        if self._memory.watches or (self._deferred and self._clock.monotonic_ms() >= self._gather_until_ms):
+        if self._memory.watches or (
+            self._deferred and self._clock.monotonic_ms() >= self._gather_until_ms
+        ):
             return False
         return bool(writes) and all(_can_overtake_completions(item.command) for item in writes)
 
     def _can_defer(self, settlements: list[Item]) -> bool:
         if not self._linger_ms or len(self._deferred) + len(settlements) > CHUNK_ITEMS:
             return False
-        # A WaitJob that has not run yet has no watch, but may be for a new or already deferred completion.
+        # A WaitJob that has not run yet has no watch, but may be for a new or already deferred
+        # completion.
         if any(type(query) is WaitJob for _, _, query in self._memory.queries):
             return False
         return not any(self._is_awaited(cast("Settle", item.command)) for item in settlements)
@@ -202,7 +222,12 @@ class Inbox:
         find, is_watched = self._memory.leases.find, self._memory.watches.is_watched
         for item in command.items:
             lease = find(item.token)
-            if item.outcome != _COMPLETE or lease is None or lease.awaited or is_watched(item.number):
+            if (
+                item.outcome != _COMPLETE
+                or lease is None
+                or lease.awaited
+                or is_watched(item.number)
+            ):
                 return True
             if self._limits_concurrency(lease.queue):
                 return True
@@ -213,10 +238,14 @@ class Inbox:
 
     def _renew(self, peer: Peer, call: int, message: Renew, iteration: Iteration) -> None:
         renew, worker_id = self._memory.sessions.renew, message.worker_id
-        interrupts = [interrupt for ref in message.leases if (interrupt := renew(ref, worker_id)) is not None]
+        interrupts = [
+            interrupt for ref in message.leases if (interrupt := renew(ref, worker_id)) is not None
+        ]
         iteration.responses.append((peer, call, Renewed(interrupts)))
 
-    def _open_session(self, peer: Peer, call: int, message: OpenSession, iteration: Iteration) -> Item | None:
+    def _open_session(
+        self, peer: Peer, call: int, message: OpenSession, iteration: Iteration
+    ) -> Item | None:
         if peer.closed:
             return None
         self._telemetry.worker_connected(message.worker)
@@ -226,13 +255,19 @@ class Inbox:
     def _add_credit(self, peer: Peer, call: int, message: AddCredit, iteration: Iteration) -> None:
         self._memory.sessions.add_credit(peer, message)
 
-    def _drain_session(self, peer: Peer, call: int, message: DrainSession, iteration: Iteration) -> None:
+    def _drain_session(
+        self, peer: Peer, call: int, message: DrainSession, iteration: Iteration
+    ) -> None:
         self._memory.sessions.drain(peer, message, iteration.notices)
 
-    def _close_session(self, peer: Peer, call: int, message: CloseSession, iteration: Iteration) -> None:
+    def _close_session(
+        self, peer: Peer, call: int, message: CloseSession, iteration: Iteration
+    ) -> None:
         self._memory.sessions.close(peer, message.session)
 
-    def _undeliver(self, peer: Peer, call: int, message: Undeliver, iteration: Iteration) -> Item | None:
+    def _undeliver(
+        self, peer: Peer, call: int, message: Undeliver, iteration: Iteration
+    ) -> Item | None:
         held = [ref for ref in message.leases if self._memory.leases.find(ref.token) is not None]
         return Item(None, 0, Reap(undelivered=held)) if held else None
 
@@ -246,9 +281,13 @@ class Inbox:
         if (probes := self._memory.probes) is not None:
             probes.responded(peer, self._clock.monotonic_ms())
 
-    def _drain_worker(self, peer: Peer, call: int, message: DrainWorker, iteration: Iteration) -> None:
+    def _drain_worker(
+        self, peer: Peer, call: int, message: DrainWorker, iteration: Iteration
+    ) -> None:
         connected = self._memory.sessions.request_drain(message, iteration.notices)
-        iteration.responses.append((peer, call, Done() if connected else _no_worker(unscoped(message.worker_id))))
+        iteration.responses.append(
+            (peer, call, Done() if connected else _no_worker(unscoped(message.worker_id)))
+        )
 
     def _forget(self, peer: Peer, call: int, message: link.Forget, iteration: Iteration) -> None:
         key, claims, watches = (peer.id, message.call), self._memory.claims, self._memory.watches
@@ -263,15 +302,16 @@ class Inbox:
         if not message.claim_id:
             # Generate a claim ID, because an empty one marks a lease as belonging to a session.
             message = msgspec.structs.replace(
-                message, claim_id=f"{waits.GENERATED_ID_PREFIX}{self._clock.wall_ms()}.{peer.id}.{call}"
+                message,
+                claim_id=f"{waits.GENERATED_ID_PREFIX}{self._clock.wall_ms()}.{peer.id}.{call}",
             )
         item = Item(peer, call, message)
         return None if self._claim_backlog.hold(peer, item, iteration) else item
 
 
 def _can_overtake_completions(command: Command) -> bool:
-    # A completion can release its job's singleton key, custom ID and deduplication ID. An add that overtook it would be
-    # discarded as a duplicate of a job that has already run.
+    # A completion can release its job's singleton key, custom ID and deduplication ID. An add that
+    # overtook it would be discarded as a duplicate of a job that has already run.
     return type(command) is AddJobs and not any(
         job.singleton or job.deduplication or job.custom_id for job in command.jobs
     )

@@ -180,7 +180,8 @@ class InprocEngine:
         try:
             self._engine.step()
         except errors.StoreError as error:
-            # The batch was not acknowledged. Callers see a lost connection, as if the process had exited.
+            # The batch was not acknowledged. Callers see a lost connection, as if the process had
+            # exited.
             self.failure = error
             self._store.abandon()
             self._end()

@@ -1,7 +1,8 @@
 """Runs a suspect's last start alone on its worker, so that another job's crash cannot fail it (rule 1.14).
 
-The worker is reserved, which stops its deliveries. The suspect starts once the worker's other jobs have ended, and the
-reservation ends with the suspect. Both waits are limited, because a job can run for hours or wait for another one.
+The worker is reserved, which stops its deliveries. The suspect starts once the worker's other jobs
+have ended, and the reservation ends with the suspect. Both waits are limited, because a job can run
+for hours or wait for another one.
 """
 
 from __future__ import annotations
@@ -33,7 +34,12 @@ class LastStarts:
     """Tracks the workers that are reserved for a suspect."""
 
     def __init__(
-        self, dispatcher: Dispatcher, sessions: Sessions, leases: Leases, clock: Clock, telemetry: Telemetry
+        self,
+        dispatcher: Dispatcher,
+        sessions: Sessions,
+        leases: Leases,
+        clock: Clock,
+        telemetry: Telemetry,
     ) -> None:
         self._dispatcher, self._sessions, self._leases = dispatcher, sessions, leases
         self._clock, self._telemetry = clock, telemetry
@@ -53,9 +59,14 @@ class LastStarts:
             return True
         if not any(one.queue == queue and not one.has_started for one in self._reserved.values()):
             for slot in sorted(slots, key=lambda slot: self._leases.count_held_by(slot.worker_id)):
-                session, pool = self._sessions.by_handle(slot.handle), self._dispatcher.find(slot.handle)
+                session, pool = (
+                    self._sessions.by_handle(slot.handle),
+                    self._dispatcher.find(slot.handle),
+                )
                 if session is not None and pool is not None and session not in self._reserved:
-                    self._reserved[session] = _Reservation(queue, pool, self._clock.monotonic_ms() + RESERVE_MS)
+                    self._reserved[session] = _Reservation(
+                        queue, pool, self._clock.monotonic_ms() + RESERVE_MS
+                    )
                     self._sessions.reserve(session, is_reserved=True)
                     self._telemetry.worker_reserved(slot.worker_id, queue)
                     break
@@ -75,19 +86,30 @@ class LastStarts:
             for session, one in self._reserved.items()
             if session.closed
             or one.until_ms <= self._clock.monotonic_ms()
-            or (not self._leases.count_held_by(session.worker.worker_id) and (one.has_started or one.pool.credit))
+            or (
+                not self._leases.count_held_by(session.worker.worker_id)
+                and (one.has_started or one.pool.credit)
+            )
         ]
 
     def advance(self, batch: protocol.Batch, effects: list[protocol.Effect]) -> None:
         """Start the suspects whose workers are ready, and end the other reservations that are due."""
         for session in self._due():
             reservation = self._reserved[session]
-            if reservation.has_started or session.closed or not self._start(batch, session, reservation, effects):
+            if (
+                reservation.has_started
+                or session.closed
+                or not self._start(batch, session, reservation, effects)
+            ):
                 del self._reserved[session]
                 self._sessions.reserve(session, is_reserved=False)
 
     def _start(
-        self, batch: protocol.Batch, session: Session, reservation: _Reservation, effects: list[protocol.Effect]
+        self,
+        batch: protocol.Batch,
+        session: Session,
+        reservation: _Reservation,
+        effects: list[protocol.Effect],
     ) -> bool:
         """Start the queue's next job on the worker. Return whether that was a last start."""
         pool, started = reservation.pool, []

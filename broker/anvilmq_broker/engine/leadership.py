@@ -79,8 +79,10 @@ class Leadership:
         """Wait for the database, wait to be elected, and start the store.
 
         Args:
-            lock_wait_ms: How long a broker without link certificates waits for another broker to stop.
-            always_check: Whether to recompute the counters, and to check the invariants even on a takeover. This scans tables.
+            lock_wait_ms: How long a broker without link certificates waits for another broker to
+                stop.
+            always_check: Whether to recompute the counters, and to check the invariants even on a
+                takeover. This scans tables.
 
         Raises:
             StartupError: The database cannot be used, and waiting would not help.
@@ -110,7 +112,10 @@ class Leadership:
     def describe(self, hello: Hello) -> Hello:
         """Add the details of this term to the engine's first message."""
         return replace(
-            hello, page_token_key=self._page_token_key, leader=self._candidate.name, epoch=self._store.cache.epoch
+            hello,
+            page_token_key=self._page_token_key,
+            leader=self._candidate.name,
+            epoch=self._store.cache.epoch,
         )
 
     def announce(self, engine: Engine) -> None:
@@ -136,9 +141,7 @@ class Leadership:
     def _check_for_lost_writes(self, first_batch: int) -> None:
         """Report a new leader that began behind the last batch of this replica's previous engine."""
         if (lost := self._last_batch.number - first_batch) > 0:
-            text = (
-                "PostgreSQL has lost acknowledged writes in a failover or a restore; jobs may be missing or run again"
-            )
+            text = "PostgreSQL has lost acknowledged writes in a failover or a restore; jobs may be missing or run again"
             log.error("writes_lost", transactions=lost, text=text)
             self._database.write_meta("lost_writes", LostWrites(self._clock.wall_ms(), lost))
         self._remember(0)
@@ -165,9 +168,13 @@ class Leadership:
                 self._check_for_lost_writes(leader.first_batch)
             status = self._standby_status()
             if not status.database_available:
-                # The blocked session may belong to this broker's previous engine. It ends when its statement returns.
+                # The blocked session may belong to this broker's previous engine. It ends when its
+                # statement returns.
                 deadline_ms = self._clock.monotonic_ms() + lock_wait_ms
-            if not (self._candidate.host or election.awaits_handover) and self._clock.monotonic_ms() > deadline_ms:
+            if (
+                not (self._candidate.host or election.awaits_handover)
+                and self._clock.monotonic_ms() > deadline_ms
+            ):
                 in_use = self._store.database.startup_error(Busy("the schema is locked"))
                 remedy = "To run several replicas, give each one a link certificate (ANVILMQ_LINK_CERT_FILE)"
                 raise StartupError(in_use.reason, f"{in_use.message}. {remedy}")
@@ -185,7 +192,9 @@ class Leadership:
                 message=f"the leader is waiting for {election.blocking_lock} in PostgreSQL: let that session's "
                 "transaction finish, or end it with pg_terminate_backend",
             )
-        return ElectionStatus("standby", election.leader, message=_CANNOT_EVICT if election.cannot_evict else "")
+        return ElectionStatus(
+            "standby", election.leader, message=_CANNOT_EVICT if election.cannot_evict else ""
+        )
 
     def _wait_out(self, error: StartupError) -> None:
         self._store.stop()
@@ -204,7 +213,9 @@ class Leadership:
         if not status.database_available:
             log.error("database_unavailable", reason=status.reason, text=status.message)
         elif (leader := status.leader) is not None:
-            log.info("leader_elected", role=status.role, leader=leader.candidate.name, epoch=leader.epoch)
+            log.info(
+                "leader_elected", role=status.role, leader=leader.candidate.name, epoch=leader.epoch
+            )
             if status.message:
                 log.warning("failover_limited", text=status.message)
 

@@ -1,7 +1,8 @@
 """Tracks which worker holds each running job and when its lease expires or its attempt times out.
 
-Leases are grouped by expiry time into 100 ms buckets, so an expiry is detected within 100 ms (rule 1.5). A renewal only
-updates the expiry time in memory. When a bucket becomes due, its renewed leases move to later buckets.
+Leases are grouped by expiry time into 100 ms buckets, so an expiry is detected within 100 ms (rule
+1.5). A renewal only updates the expiry time in memory. When a bucket becomes due, its renewed
+leases move to later buckets.
 
 All times are on the monotonic clock, so changing the date does not affect them.
 """
@@ -32,13 +33,16 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     """A worker's exclusive right to run one attempt of a job.
 
     Attributes:
-        claim_id: The ID of the ClaimJobs call, or an empty string if the job was delivered to a session.
+        claim_id: The ID of the ClaimJobs call, or an empty string if the job was delivered to a
+            session.
         expires_ms: The expiry time on the monotonic clock.
         awaited: Whether other jobs may be waiting for this one to finish.
         cancel: The cancellation reason, if cancellation was requested.
-        overdue_ms: When the attempt exceeds its timeout. After an outage, the engine waits longer than this for a result.
+        overdue_ms: When the attempt exceeds its timeout. After an outage, the engine waits longer
+            than this for a result.
         max_stalled: The stall limit that the worker declared, if any.
-        is_stopping: Whether the attempt has timed out, and only waits for its handler to stop. It is not renewed.
+        is_stopping: Whether the attempt has timed out, and only waits for its handler to stop. It
+            is not renewed.
     """
 
     token: str
@@ -106,7 +110,11 @@ class Leases:
     def expires_at_ms(self, number: int) -> int:
         """Return the Unix time at which the job's lease expires, or 0 if it has no lease."""
         lease = self._by_job.get(number)
-        return int(lease.expires_ms + self._clock.wall_ms() - self._clock.monotonic_ms()) if lease else 0
+        return (
+            int(lease.expires_ms + self._clock.wall_ms() - self._clock.monotonic_ms())
+            if lease
+            else 0
+        )
 
     def start(self, starts: Iterable[protocol.Started], now_ms: float) -> None:
         """Create a lease for each attempt that has just started."""
@@ -157,13 +165,20 @@ class Leases:
             wall_ms: The same moment as a Unix time.
         """
         lease = Lease(
-            held.token, held.number, held.created_ms, held.queue, held.worker_id, held.claim_id, held.lease_ms
+            held.token,
+            held.number,
+            held.created_ms,
+            held.queue,
+            held.worker_id,
+            held.claim_id,
+            held.lease_ms,
         )
         if held.cancel_requested:
             lease.cancel = ""
         self._add(lease, now_ms)
         if held.timeout_at_ms:
-            # The wall clock may have been changed since the attempt began, so it must not shorten the wait.
+            # The wall clock may have been changed since the attempt began, so it must not shorten
+            # the wait.
             timeout_ms = held.timeout_at_ms - held.started_at_ms
             self._timeouts.set(held.token, now_ms + max(timeout_ms, MAX_RECONNECT_MS + REPORT_MS))
             lease.overdue_ms = now_ms + min(timeout_ms, held.timeout_at_ms - wall_ms)
@@ -177,7 +192,8 @@ class Leases:
         if lease is None or lease.number != ref.number:
             return None
         if lease.is_stopping:
-            # The attempt has timed out, and renewals must not extend the time that its handler has to stop.
+            # The attempt has timed out, and renewals must not extend the time that its handler has
+            # to stop.
             return lease
         lease.expires_ms = now_ms + lease.lease_ms
         if worker_id and worker_id != lease.worker_id:
@@ -217,7 +233,9 @@ class Leases:
         # Clients wait for up to half the length of an outage before they try again.
         reconnected_ms = self._clock.monotonic_ms() + min(by_ms / 2, MAX_RECONNECT_MS)
         for lease in self._by_token.values():
-            lease.expires_ms = max(lease.expires_ms + by_ms, reconnected_ms + min(lease.lease_ms, REPORT_MS))
+            lease.expires_ms = max(
+                lease.expires_ms + by_ms, reconnected_ms + min(lease.lease_ms, REPORT_MS)
+            )
         for token, (at_ms, _) in list(self._timeouts.deadlines.items()):
             self._timeouts.set(token, max(at_ms + by_ms, reconnected_ms + REPORT_MS))
 
@@ -256,7 +274,11 @@ class Leases:
         expired: list[Lease] = []
         if self._suspended_at_ms is not None:
             return expired
-        while self._next_bucket is not None and self._next_bucket * BUCKET_MS <= now_ms and len(expired) < limit:
+        while (
+            self._next_bucket is not None
+            and self._next_bucket * BUCKET_MS <= now_ms
+            and len(expired) < limit
+        ):
             bucket = self._buckets[self._next_bucket]
             while bucket and len(expired) < limit:
                 _, lease = bucket.popitem()

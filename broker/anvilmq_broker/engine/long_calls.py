@@ -39,7 +39,9 @@ class LongCalls:
     The gateways' limits on requests in flight bound these queues.
     """
 
-    def __init__(self, store: protocol.Store, clock: Clock, telemetry: Telemetry, renderer: Renderer | None) -> None:
+    def __init__(
+        self, store: protocol.Store, clock: Clock, telemetry: Telemetry, renderer: Renderer | None
+    ) -> None:
         self._store = store
         self._clock = clock
         self._telemetry = telemetry
@@ -78,14 +80,21 @@ class LongCalls:
     def pause_deferred_work(self, iteration: Iteration) -> None:
         """Remove the deferred task from a batch that did not fit on the disk, so that the rest can free some space."""
         self._next_task_ms = self._clock.monotonic_ms() + admission.RETRY_WRITES_MS
-        iteration.items = [item for item in iteration.items if not isinstance(item.command, RunDeferred)]
-        self._blocked, self._blocked_sequences = admission.reject_writes(iteration, self._blocked), set()
+        iteration.items = [
+            item for item in iteration.items if not isinstance(item.command, RunDeferred)
+        ]
+        self._blocked, self._blocked_sequences = (
+            admission.reject_writes(iteration, self._blocked),
+            set(),
+        )
 
     def take_unblocked(self, *, only_oldest: bool = True) -> list[Item]:
         """Return commands that have stopped waiting. They must run before newer commands."""
         if not self._unblocked:
             return []
-        return [self._unblocked.popleft() for _ in range(1 if only_oldest else len(self._unblocked))]
+        return [
+            self._unblocked.popleft() for _ in range(1 if only_oldest else len(self._unblocked))
+        ]
 
     def take_unrendered(self) -> list[Item]:
         """Return the oldest command that needs the renderer, if it can start its task or collect the result."""
@@ -106,7 +115,9 @@ class LongCalls:
             if not self._block(item):
                 yield item
                 # `must_wait` does not know about a bulk add until it has been committed.
-                if not in_time() or any(isinstance(outcome, BulkAccepted) for _, outcome in self._outcomes):
+                if not in_time() or any(
+                    isinstance(outcome, BulkAccepted) for _, outcome in self._outcomes
+                ):
                     return
 
     def take_all(self) -> list[Item]:

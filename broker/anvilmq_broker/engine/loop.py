@@ -1,7 +1,7 @@
 """The engine's main loop.
 
-Each iteration reads the pending commands, applies them in one transaction, commits, and then sends the responses.
-DESIGN.md describes the invariants and the failure handling.
+Each iteration reads the pending commands, applies them in one transaction, commits, and then sends
+the responses. DESIGN.md describes the invariants and the failure handling.
 """
 
 from __future__ import annotations
@@ -28,7 +28,13 @@ from anvilmq_broker.domain.messages.maintenance import FollowClock, Info, Pruned
 from anvilmq_broker.domain.messages.schedulers import Reanchored
 from anvilmq_broker.domain.messages.storage import StorageQuery
 from anvilmq_broker.domain.state import WaitReason
-from anvilmq_broker.engine import admission, claim_responses, event_polls, long_calls, scheduler_metrics
+from anvilmq_broker.engine import (
+    admission,
+    claim_responses,
+    event_polls,
+    long_calls,
+    scheduler_metrics,
+)
 from anvilmq_broker.engine.gateway_probes import GatewayProbes
 from anvilmq_broker.engine.inbox import GATHER_MS, MAX_BYTES, Inbox
 from anvilmq_broker.engine.iteration import Item, Iteration
@@ -78,10 +84,10 @@ def _dispatching() -> Iterator[None]:
 class Engine:
     """Executes the gateways' commands against a store.
 
-    The caller starts the store. `durability` is the level reported to clients (1 for full, 2 for relaxed). See `Inbox`
-    for `linger_ms`. Without a `renderer`, templates are rendered in the loop. After a batch that leaves no work pending,
-    the next one starts no sooner than `commit_interval_ms` after it began. Without `probes`, the gateways are assumed
-    never to freeze.
+    The caller starts the store. `durability` is the level reported to clients (1 for full, 2 for
+    relaxed). See `Inbox` for `linger_ms`. Without a `renderer`, templates are rendered in the loop.
+    After a batch that leaves no work pending, the next one starts no sooner than
+    `commit_interval_ms` after it began. Without `probes`, the gateways are assumed never to freeze.
     """
 
     def __init__(
@@ -104,11 +110,15 @@ class Engine:
         self._time = BrokerTime(clock)
         self.memory = Memory(clock, telemetry, store, probes)
         self._inbox = Inbox(hub, self.memory, clock, telemetry, store.limits_concurrency, linger_ms)
-        self._reader = Reader(store, self.memory.leases, self.memory.sessions, telemetry, durability, self._stopped)
+        self._reader = Reader(
+            store, self.memory.leases, self.memory.sessions, telemetry, durability, self._stopped
+        )
         self._long_calls = long_calls.LongCalls(store, clock, telemetry, renderer)
         self._pruner = Pruner(clock, store.prune_at_ms)
         self._file_tasks = file_tasks or NoFileTasks()
-        self._storage = StorageService(store, self._file_tasks, hub, self.memory.dispatcher, telemetry)
+        self._storage = StorageService(
+            store, self._file_tasks, hub, self.memory.dispatcher, telemetry
+        )
         self._postponed: admission.Postponed | None = None
         self._maintenance_ms: float | None = None
         self._commit_interval_ms = commit_interval_ms
@@ -139,16 +149,26 @@ class Engine:
             if self._file_tasks.blocks_writes:
                 return longest_ms
             return min(longest_ms, max(0.0, postponed.until_ms - self._clock.monotonic_ms()))
-        if memory.is_due or self._inbox.pending() or memory.dispatcher.has_work(self._time.now_ms()):
+        if (
+            memory.is_due
+            or self._inbox.pending()
+            or memory.dispatcher.has_work(self._time.now_ms())
+        ):
             return 0
         if memory.has_trims:
-            # Any request wakes the loop and follows the removals, so waiting only lets them share its commit.
+            # Any request wakes the loop and follows the removals, so waiting only lets them share
+            # its commit.
             longest_ms = min(longest_ms, self._trim_delay_ms)
         wait, mono = float(self._long_calls.wait_ms(longest_ms)), self._clock.monotonic_ms()
         wall_ms = memory.next_wall_ms()
         if wall_ms is not None:
             wait = min(wait, self._time.until_ms(int(wall_ms)))
-        for due_ms in (memory.next_monotonic_ms(), self._pruner.next_ms(), self._maintenance_ms, self._inbox.next_ms()):
+        for due_ms in (
+            memory.next_monotonic_ms(),
+            self._pruner.next_ms(),
+            self._maintenance_ms,
+            self._inbox.next_ms(),
+        ):
             if due_ms is not None:
                 wait = min(wait, max(0.0, due_ms - mono))
         return wait
@@ -156,10 +176,13 @@ class Engine:
     def max_advance_ms(self, longest_ms: float) -> float:
         """Return how far a manual clock can jump without skipping any work.
 
-        Unlike `wait_ms`, this includes the next retention deadline, which is normally noticed by a periodic wake-up.
+        Unlike `wait_ms`, this includes the next retention deadline, which is normally noticed by a
+        periodic wake-up.
         """
         prune_at_ms = self._pruner.next_expiry_ms
-        return self.wait_ms(longest_ms if prune_at_ms is None else min(longest_ms, self._time.until_ms(prune_at_ms)))
+        return self.wait_ms(
+            longest_ms if prune_at_ms is None else min(longest_ms, self._time.until_ms(prune_at_ms))
+        )
 
     def step(self, wait_ms: float | None = 0) -> None:
         """Run one iteration of the loop.
@@ -168,7 +191,8 @@ class Engine:
             wait_ms: Maximum time to wait for a frame. None waits until the next timer is due.
 
         Raises:
-            StoreError: The outcome of the batch is unknown. Nothing was acknowledged, and the engine must be discarded.
+            StoreError: The outcome of the batch is unknown. Nothing was acknowledged, and the
+                engine must be discarded.
         """
         if wait_ms is None:
             wait_ms = self.wait_ms(PAUSE_CHECK_MS if self.memory.leases else MAX_WAIT_MS)
@@ -179,11 +203,14 @@ class Engine:
         if self.confirm_leadership is not None:
             self.confirm_leadership()
         if self._next_batch_ms is not None and iteration.started_ms < self._next_batch_ms:
-            # The hub keeps transferring frames in the meantime, so that socket buffers do not limit large messages.
+            # The hub keeps transferring frames in the meantime, so that socket buffers do not limit
+            # large messages.
             self._iteration_ms = self._clock.monotonic_ms() - iteration.started_ms
             return
         self._next_batch_ms = None
-        if self._file_tasks.blocks_writes or (self._postponed and iteration.started_ms < self._postponed.until_ms):
+        if self._file_tasks.blocks_writes or (
+            self._postponed and iteration.started_ms < self._postponed.until_ms
+        ):
             self._postpone_commands(iteration)
         else:
             self._write(iteration)
@@ -205,7 +232,9 @@ class Engine:
         """Return the engine's current metrics."""
         memory = self.memory
         now_ms = self._time.now_ms()
-        ages = {queue: now_ms - since for queue, since in self._store.waiting_since_ms(now_ms).items()}
+        ages = {
+            queue: now_ms - since for queue, since in self._store.waiting_since_ms(now_ms).items()
+        }
         state_counts = memory.scheduler.state_counts()
         return with_zero_series(
             self._file_tasks.snapshot()
@@ -239,8 +268,12 @@ class Engine:
         iteration.items = admission.reject_adds(iteration, iteration.items)
         if self._try_transact(iteration, [iteration.items]):
             return
-        self._postponed = self._postponed or admission.Postponed(iteration.started_ms, admission.RETRY_WRITES_MS)
-        self._postponed.add(admission.reject_writes(iteration, iteration.items + self._long_calls.take_all()))
+        self._postponed = self._postponed or admission.Postponed(
+            iteration.started_ms, admission.RETRY_WRITES_MS
+        )
+        self._postponed.add(
+            admission.reject_writes(iteration, iteration.items + self._long_calls.take_all())
+        )
         self._postponed.reaped += iteration.reaped
 
     def _try_transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> bool:
@@ -255,7 +288,8 @@ class Engine:
                 return False
             if iteration.is_replay:
                 raise
-            # Savepoints are too expensive for every claim, so only a second try finds the job at fault.
+            # Savepoints are too expensive for every claim, so only a second try finds the job at
+            # fault.
             self._telemetry.contained("dispatch", error)
             iteration.is_replay = True
             return self._try_transact(iteration, [iteration.items])
@@ -269,7 +303,8 @@ class Engine:
 
     def _resume(self, iteration: Iteration, postponed: admission.Postponed) -> list[Item]:
         self._postponed = None
-        # Extend the leases, because their renewals may have been stuck behind the postponed commands.
+        # Extend the leases, because their renewals may have been stuck behind the postponed
+        # commands.
         self.memory.leases.postpone(iteration.started_ms - postponed.since_ms)
         iteration.bytes += postponed.bytes
         iteration.reaped += postponed.reaped
@@ -290,9 +325,14 @@ class Engine:
         try:
             for chunk in chunks:
                 for part, dispatch_first in _split_at_dependent_adds(chunk):
-                    if dispatch_first and batch is not None and self.memory.dispatcher.has_work(now_ms):
-                        # Earlier settlements may have unblocked parents or groups. Dispatch those first, or the new
-                        # jobs would have to queue behind them, which costs twice as much as starting directly.
+                    if (
+                        dispatch_first
+                        and batch is not None
+                        and self.memory.dispatcher.has_work(now_ms)
+                    ):
+                        # Earlier settlements may have unblocked parents or groups. Dispatch those
+                        # first, or the new jobs would have to queue behind them, which costs twice
+                        # as much as starting directly.
                         self._dispatch(batch, iteration, now_ms)
                     batch = batch or self._begin(iteration)
                     self._apply(batch, iteration, part)
@@ -306,7 +346,8 @@ class Engine:
             if batch is not None:
                 self._commit(batch, iteration)
         except (errors.StorageFull, errors.Constraint, _DispatchError):
-            # PostgreSQL reports a claim's constraint violation only with the next read or the commit.
+            # PostgreSQL reports a claim's constraint violation only with the next read or the
+            # commit.
             if batch is not None:
                 batch.rollback()
             raise
@@ -323,11 +364,14 @@ class Engine:
     def _chunks(self, iteration: Iteration) -> Iterator[list[Item]]:
         """Yield the batch's commands in order: pruning, client commands, timer commands and expensive commands.
 
-        Pruning goes first so that it cannot delete a job that finishes in this batch before its result is read.
+        Pruning goes first so that it cannot delete a job that finishes in this batch before its
+        result is read.
         """
         if self._postponed is not None:
             yield self._resume(iteration, self._postponed)
-        elif prune := self._pruner.due(iteration.now_ms, self._taken, free_space=self._store.should_free_space()):
+        elif prune := self._pruner.due(
+            iteration.now_ms, self._taken, free_space=self._store.should_free_space()
+        ):
             pruning = [Item(None, 0, prune)]
             iteration.items += pruning
             began = self._clock.monotonic_ms()
@@ -349,7 +393,8 @@ class Engine:
             yield self._readmit(iteration, unrendered)
         due = self._due(iteration)
         deferred = self._inbox.pop_deferred() if self._must_write(iteration, due) else []
-        # Record both before applying either, so that both are retried if the volume turns out to be full.
+        # Record both before applying either, so that both are retried if the volume turns out to be
+        # full.
         iteration.items += deferred + due
         yield deferred
         began = self._clock.monotonic_ms()
@@ -372,20 +417,24 @@ class Engine:
         if deadline_ms is None:
             return False
         return bool(
-            due or deadline_ms <= self._clock.monotonic_ms() or self.memory.dispatcher.has_work(iteration.now_ms)
+            due
+            or deadline_ms <= self._clock.monotonic_ms()
+            or self.memory.dispatcher.has_work(iteration.now_ms)
         )
 
     def _due(self, iteration: Iteration) -> list[Item]:
         """Return the commands for the timers that are due.
 
-        Use the batch's timestamp, not the current time. Otherwise a timer could fire before the store considers it
-        due. The store would ignore the command, and the timer would be lost.
+        Use the batch's timestamp, not the current time. Otherwise a timer could fire before the
+        store considers it due. The store would ignore the command, and the timer would be lost.
         """
         items: list[Item] = []
         reap = self.memory.reap(iteration)
         if reap is not None:
             items.append(Item(None, 0, reap))
-        due = self.memory.scheduler.due(iteration.now_ms, self._storage.accepts_jobs, busy=iteration.size > 0)
+        due = self.memory.scheduler.due(
+            iteration.now_ms, self._storage.accepts_jobs, busy=iteration.size > 0
+        )
         items += [Item(None, 0, command) for command in due]
         return items
 
@@ -399,7 +448,9 @@ class Engine:
                 self._long_calls.record(item, outcome)
             elif item.peer is not None:
                 if isinstance(outcome, Claimed):
-                    claim_responses.respond_or_wait(memory, self._clock, batch, iteration, item, outcome)
+                    claim_responses.respond_or_wait(
+                        memory, self._clock, batch, iteration, item, outcome
+                    )
                 else:
                     iteration.responses.append((item.peer, item.call, outcome))
             elif isinstance(outcome, Pruned):
@@ -410,10 +461,13 @@ class Engine:
         memory.dispatcher.release_unused()
 
     def _dispatch(self, batch: protocol.Batch, iteration: Iteration, now_ms: int) -> None:
-        # Dispatch has its own time budget so that a continuous stream of adds cannot starve the workers.
+        # Dispatch has its own time budget so that a continuous stream of adds cannot starve the
+        # workers.
         began = self._clock.monotonic_ms()
         with _dispatching():
-            self.memory.dispatcher.dispatch(batch, now_ms, lambda: self._in_time(began), iteration.effects)
+            self.memory.dispatcher.dispatch(
+                batch, now_ms, lambda: self._in_time(began), iteration.effects
+            )
         if iteration.is_replay:
             self._apply(batch, iteration, [Item(None, 0, Reap())])
 
@@ -436,7 +490,11 @@ class Engine:
         """Reject the commands that maintenance mode or low disk space rules out, and return the others."""
         if (reason := self._storage.maintenance_reason) is not None:
             items = admission.reject_for_maintenance(iteration, items, reason)
-        return admission.reject_adds(iteration, items) if items and not self._store.accepts_adds() else items
+        return (
+            admission.reject_adds(iteration, items)
+            if items and not self._store.accepts_adds()
+            else items
+        )
 
     def _wait(self, wait_ms: float) -> float:
         """Wait for frames and return the monotonic time. If the process was paused, make up for the time lost."""
@@ -447,7 +505,8 @@ class Engine:
         if late_ms > PAUSE_THRESHOLD_MS:
             self._telemetry.paused(late_ms)
             leases.postpone(late_ms)
-        # Workers can renew once a gateway is connected, because a gateway listens for clients before it connects.
+        # Workers can renew once a gateway is connected, because a gateway listens for clients
+        # before it connects.
         if self._hub.connected:
             leases.resume()
         else:
@@ -475,7 +534,9 @@ class Engine:
         memory = self.memory
         memory.expire_watches()
         if memory.sessions.setbacks.is_due():
-            memory.sessions.setbacks.send(lambda query: self._reader.execute(query, self._time.now_ms()))
+            memory.sessions.setbacks.send(
+                lambda query: self._reader.execute(query, self._time.now_ms())
+            )
             self._hub.flush()
         if not memory.queries:
             return
@@ -533,14 +594,21 @@ class Engine:
             self._pruner.wrote()
             self._maintenance_ms = mono + IDLE_MS
             self._store.maintain(idle=False)
-        elif self._maintenance_ms is not None and self._maintenance_ms <= mono and not self._inbox.pending():
+        elif (
+            self._maintenance_ms is not None
+            and self._maintenance_ms <= mono
+            and not self._inbox.pending()
+        ):
             self._maintenance_ms = mono + IDLE_MS if self._store.maintain(idle=True) else None
             heap.trim()
 
 
 def _split_at_dependent_adds(chunk: list[Item]) -> Iterator[tuple[list[Item], bool]]:
     """Split a chunk at its first add of flows or grouped jobs. Yield each non-empty part and whether it starts there."""
-    first = next((index for index, item in enumerate(chunk) if _adds_dependent_jobs(item.command)), len(chunk))
+    first = next(
+        (index for index, item in enumerate(chunk) if _adds_dependent_jobs(item.command)),
+        len(chunk),
+    )
     for part, dispatch_first in ((chunk[:first], False), (chunk[first:], True)):
         if part:
             yield part, dispatch_first

@@ -83,7 +83,9 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None]) 
     """
     if not localtime.has_data():
         # Fail once here, rather than letting every schedule that uses a time zone fail separately.
-        raise errors.StartupError("zones_missing", "time zone data is missing; install the package tzdata")
+        raise errors.StartupError(
+            "zones_missing", "time zone data is missing; install the package tzdata"
+        )
     clock = SystemClock()
     telemetry = Telemetry()
     if config.restore_from:
@@ -94,11 +96,18 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None]) 
         from anvilmq_broker.engine.leadership import Leadership
 
         leadership = Leadership(
-            store, _candidate(config, instance_id), reporter, clock, config.failover_timeout_ms, config.last_batch
+            store,
+            _candidate(config, instance_id),
+            reporter,
+            clock,
+            config.failover_timeout_ms,
+            config.last_batch,
         )
         # Collect the garbage from imports now, so that doing so does not delay a takeover.
         _tune_gc()
-        opening = leadership.acquire(config.lock_wait_ms, always_check=config.startup_check == "always")
+        opening = leadership.acquire(
+            config.lock_wait_ms, always_check=config.startup_check == "always"
+        )
         hello = leadership.describe(_hello(config, store, clock, instance_id))
     else:
         opening = store.start(recount=config.startup_check == "always")
@@ -132,10 +141,13 @@ def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None]) 
             while not (control.stopping or leadership.superseded):
                 leadership.step(engine)
     except errors.StoreError as error:
-        # The batch was not acknowledged. Database recovery at the next start determines whether it committed.
+        # The batch was not acknowledged. Database recovery at the next start determines whether it
+        # committed.
         telemetry.failed(error)
         store.abandon()
-        is_outage = leadership is not None and not isinstance(error, errors.Constraint | errors.Corrupt)
+        is_outage = leadership is not None and not isinstance(
+            error, errors.Constraint | errors.Corrupt
+        )
         return EXIT_RESTART if is_outage else EXIT_FAILED
     except BaseException:
         store.abandon()
@@ -222,7 +234,9 @@ def _restore_if_empty(config: Config, clock: Clock, warn: Callable[[str], None])
         )
     except BackupError as error:
         raise errors.StartupError("restore_failed", str(error)) from error
-    warn(f"restored {restored.source}; jobs that finished after this backup was taken will run again")
+    warn(
+        f"restored {restored.source}; jobs that finished after this backup was taken will run again"
+    )
 
 
 class _Control:
@@ -245,7 +259,12 @@ class _Control:
 
 def _candidate(config: Config, instance_id: str) -> Candidate:
     return Candidate(
-        config.replica_name, instance_id, link.schema_hash(), config.generation, config.advertise_host, config.link_port
+        config.replica_name,
+        instance_id,
+        link.schema_hash(),
+        config.generation,
+        config.advertise_host,
+        config.link_port,
     )
 
 

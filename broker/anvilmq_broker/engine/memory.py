@@ -73,7 +73,11 @@ class Memory:
     """Holds the engine's leases, credit, sessions, waiting calls and timers."""
 
     def __init__(
-        self, clock: Clock, telemetry: Telemetry, store: protocol.Store, probes: GatewayProbes | None = None
+        self,
+        clock: Clock,
+        telemetry: Telemetry,
+        store: protocol.Store,
+        probes: GatewayProbes | None = None,
     ) -> None:
         self.probes = probes
         self._clock = clock
@@ -176,20 +180,28 @@ class Memory:
     def reap(self, iteration: Iteration) -> Reap | None:
         """Return a command for the store to handle everything that is overdue, or None if nothing is.
 
-        That covers expired leases, timed-out attempts, jobs that never reached their worker, jobs that expired before
-        starting, and parked jobs, which a worker returned with a delay that has now passed.
+        That covers expired leases, timed-out attempts, jobs that never reached their worker, jobs
+        that expired before starting, and parked jobs, which a worker returned with a delay that has
+        now passed.
         """
         undelivered = self._undelivered
         self._undelivered = []
-        # Use the time at which the engine last read from the gateways. If it has been frozen since then, renewals may
-        # be waiting unread, and the current time would expire healthy leases.
+        # Use the time at which the engine last read from the gateways. If it has been frozen since
+        # then, renewals may be waiting unread, and the current time would expire healthy leases.
         monotonic_ms = iteration.started_ms
         if self.probes is not None:
-            # A frozen gateway cannot forward renewals, so use the last time at which every gateway was running.
+            # A frozen gateway cannot forward renewals, so use the last time at which every gateway
+            # was running.
             monotonic_ms = self.probes.confirmed_ms(self.leases.next_ms(), monotonic_ms)
         expired_leases = self.leases.pop_expired(monotonic_ms, MAX_REAPED)
         timed_out = self.leases.pop_timed_out(monotonic_ms, MAX_REAPED)
-        if not (expired_leases or timed_out or undelivered or self._expiries.deadlines or self._parked.deadlines):
+        if not (
+            expired_leases
+            or timed_out
+            or undelivered
+            or self._expiries.deadlines
+            or self._parked.deadlines
+        ):
             return None
         # A job whose lease expires has stalled, and is requeued at the front of its priority class.
         # Process the oldest job last, so that it ends up first.
@@ -197,24 +209,33 @@ class Memory:
         for lease in expired_leases:
             timeout_came_first = lease.overdue_ms <= lease.expires_ms
             if timeout_came_first:
-                # A healthy worker stops renewing once its attempt times out, so this is a timeout and not a stall.
+                # A healthy worker stops renewing once its attempt times out, so this is a timeout
+                # and not a stall.
                 timed_out.append(lease)
             else:
                 self.sessions.mark_unresponsive(lease)
         # These jobs did not start before their expiry time. No job expires while the broker is on
         # hold after being restored from a backup.
-        expired_jobs = [] if self.restore_held_at_ms else self._expiries.pop_due(iteration.now_ms, MAX_REAPED)
+        expired_jobs = (
+            [] if self.restore_held_at_ms else self._expiries.pop_due(iteration.now_ms, MAX_REAPED)
+        )
         reap = Reap(
             stalled=[lease.ref for lease in expired_leases if lease.overdue_ms > lease.expires_ms],
             timed_out=[lease.ref for lease in timed_out],
             expired=[JobRef(*key) for key in expired_jobs],
             parked=[JobRef(*key) for key in self._parked.pop_due(iteration.now_ms, MAX_REAPED)],
             undelivered=undelivered,
-            stall_limits={lease.token: lease.max_stalled for lease in expired_leases if lease.max_stalled is not None},
+            stall_limits={
+                lease.token: lease.max_stalled
+                for lease in expired_leases
+                if lease.max_stalled is not None
+            },
         )
         if reap == _NOTHING:
             return None
-        iteration.reaped += [lease.token for lease in (*reap.stalled, *reap.timed_out, *reap.undelivered)]
+        iteration.reaped += [
+            lease.token for lease in (*reap.stalled, *reap.timed_out, *reap.undelivered)
+        ]
         return reap
 
     def expire_watches(self) -> None:
@@ -249,14 +270,17 @@ class Memory:
         for call in calls:
             self.claims.forget(call)
         iteration.responses = [
-            response for response in iteration.responses if (response[0].id, response[1]) not in calls
+            response
+            for response in iteration.responses
+            if (response[0].id, response[1]) not in calls
         ]
 
     def apply_commit(self, iteration: Iteration, now_ms: int) -> None:
         """Apply a committed batch's effects to leases, timers, watches and metrics, and queue the session notices."""
         monotonic_ms = self._clock.monotonic_ms()
         out = _Outgoing()
-        # Consecutive starts are applied together, but always before the next other effect, to preserve the order.
+        # Consecutive starts are applied together, but always before the next other effect, to
+        # preserve the order.
         starts: list[protocol.Started] = []
         for effect in iteration.effects:
             kind = type(effect)
@@ -270,18 +294,23 @@ class Memory:
         if starts:
             self._start(starts, monotonic_ms, now_ms, out)
         self.scheduler.committed()
-        # `reaped` has the leases that expired, timed out or were never delivered. An effect normally ends each one, but
-        # there is none if its job no longer exists. A timed-out lease is kept if its handler gets time to stop.
+        # `reaped` has the leases that expired, timed out or were never delivered. An effect
+        # normally ends each one, but there is none if its job no longer exists. A timed-out lease
+        # is kept if its handler gets time to stop.
         if iteration.reaped:
             self.leases.end_all(token for token in iteration.reaped if token not in out.kept_leases)
         iteration.notices.before += out.notices()
         # Answer the long-polling ClaimJobs calls that this batch has served.
         for waiting, started in iteration.claims.items():
             response = Claimed(started)
-            iteration.responses += [(peer, call, response) for (_, call), peer in waiting.callers.items()]
+            iteration.responses += [
+                (peer, call, response) for (_, call), peer in waiting.callers.items()
+            ]
             self.claims.end(waiting)
 
-    def _start(self, starts: list[protocol.Started], mono: float, now_ms: int, out: _Outgoing) -> None:
+    def _start(
+        self, starts: list[protocol.Started], mono: float, now_ms: int, out: _Outgoing
+    ) -> None:
         expiries, targets = self._expiries, out.targets
         self.leases.start(starts, mono)
         for effect in starts:
@@ -298,13 +327,21 @@ class Memory:
             if target is not None:
                 pool_id, deliveries = target
                 if delivery.pool != pool_id:
-                    # Nothing else uses the frozen struct yet, and copying it would cost three times as much.
+                    # Nothing else uses the frozen struct yet, and copying it would cost three times
+                    # as much.
                     force_setattr(delivery, "pool", pool_id)
                 deliveries.append(delivery)
-            elif handle and self.claims.by_handle(handle) is None and not is_repeatable(slot.claim_id):
-                # The slot's owner disconnected during this iteration, so requeue the job without counting an attempt.
-                # Jobs claimed with a client's claim ID stay leased, because a retry may receive them.
-                self._undelivered.append(LeaseRef(delivery.number, delivery.created_ms, delivery.token))
+            elif (
+                handle
+                and self.claims.by_handle(handle) is None
+                and not is_repeatable(slot.claim_id)
+            ):
+                # The slot's owner disconnected during this iteration, so requeue the job without
+                # counting an attempt. Jobs claimed with a client's claim ID stay leased, because a
+                # retry may receive them.
+                self._undelivered.append(
+                    LeaseRef(delivery.number, delivery.created_ms, delivery.token)
+                )
         self._telemetry.started(starts, now_ms)
 
     def _target(self, handle: int, out: _Outgoing) -> tuple[int, list[Delivery]] | None:
@@ -391,7 +428,8 @@ class Memory:
                     return
                 self._interrupt(lease, effect.cause, effect.reason, out)
                 if effect.cause == InterruptCause.CANCEL_REQUESTED:
-                    # A cancelled attempt keeps its lease, so that its worker can still report the outcome.
+                    # A cancelled attempt keeps its lease, so that its worker can still report the
+                    # outcome.
                     lease.cancel = effect.reason
                 else:
                     self.leases.end(effect.token)
@@ -404,7 +442,9 @@ class Memory:
 
     def _queue_lookups(self, watches: list[Watch]) -> None:
         # Run these ahead of other queries, because the next pruning pass may delete their jobs.
-        lookups = [(watch.peer, watch.call, GetJob(watch.query.ref, watch.query.full)) for watch in watches]
+        lookups = [
+            (watch.peer, watch.call, GetJob(watch.query.ref, watch.query.full)) for watch in watches
+        ]
         self.queries.extendleft(reversed(lookups))
 
 

@@ -42,13 +42,17 @@ class NameMetrics:
     def labels(self, queue: str, name: str) -> Labels:
         """Return the (queue, name) labels for a job name. A new name becomes `_other` once a limit has been reached.
 
-        This also creates the name's failure counters at zero, so call it when a job starts. Prometheus sees the first
-        failure as an increase only if its series already exists.
+        This also creates the name's failure counters at zero, so call it when a job starts.
+        Prometheus sees the first failure as an increase only if its series already exists.
         """
         names = self._names[queue]
         if name in names:
             return queue, name
-        if queue != metrics.OTHER and len(names) < MAX_NAMES_PER_QUEUE and self._name_count < MAX_NAMES:
+        if (
+            queue != metrics.OTHER
+            and len(names) < MAX_NAMES_PER_QUEUE
+            and self._name_count < MAX_NAMES
+        ):
             names.add(name)
             self._name_count += 1
         else:

@@ -1,7 +1,8 @@
 """Schedules the deletion of rows whose retention period has passed (rule 1.12).
 
-The store reports when its next row expires, so an idle engine does not need to poll. Rows are then deleted in short
-passes. The size of a pass follows the size of the previous batch, so that pruning keeps up with the load.
+The store reports when its next row expires, so an idle engine does not need to poll. Rows are then
+deleted in short passes. The size of a pass follows the size of the previous batch, so that pruning
+keeps up with the load.
 """
 
 from __future__ import annotations
@@ -54,7 +55,8 @@ class Pruner:
         Args:
             now_ms: The current broker time.
             taken: The number of jobs and settlements in the previous batch.
-            free_space: Whether history must be deleted now, before the batch's adds are checked against free space.
+            free_space: Whether history must be deleted now, before the batch's adds are checked
+                against free space.
         """
         limit = min(max(taken, MIN_ROWS), self._row_limit)
         if free_space:
@@ -78,8 +80,8 @@ class Pruner:
         # The time of a pass that freed space says little about the cost of a row.
         self._more, self._removed = outcome.more, 0 if outcome.early else outcome.rows
         if outcome.rows or outcome.more:
-            # A queue at its count limit always has a few rows to delete. Let them accumulate, because a pass runs a
-            # dozen statements however little it finds.
+            # A queue at its count limit always has a few rows to delete. Let them accumulate,
+            # because a pass runs a dozen statements however little it finds.
             self._wait(PAUSE_MS if outcome.more else RECHECK_MS)
 
     def record_duration(self, ms: float) -> None:

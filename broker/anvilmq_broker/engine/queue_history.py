@@ -1,7 +1,7 @@
 """Keeps 24 hours of activity per queue in memory, for GetQueueMetrics.
 
-The history samples cumulative counters before the first commit of each minute. It therefore adds no work per job
-and needs no timer.
+The history samples cumulative counters before the first commit of each minute. It therefore adds no
+work per job and needs no timer.
 """
 
 from __future__ import annotations
@@ -73,18 +73,28 @@ class QueueHistory:
             return []
         steps = dict.fromkeys(range(start_ms - start_ms % step_ms, end_ms, step_ms), _IDLE)
         total = self._read_totals().get(query.queue, _IDLE)
-        minutes = [*map(_decode_minute, self._minutes.get(query.queue, ())), self._current(query.queue, total)]
+        minutes = [
+            *map(_decode_minute, self._minutes.get(query.queue, ())),
+            self._current(query.queue, total),
+        ]
         # Work back from the current backlog to the one before the first step.
-        backlog = total[_BACKLOG] - sum(activity[_BACKLOG] for at_ms, activity in minutes if at_ms >= min(steps))
+        backlog = total[_BACKLOG] - sum(
+            activity[_BACKLOG] for at_ms, activity in minutes if at_ms >= min(steps)
+        )
         for minute_ms, activity in minutes:
             if (at_ms := minute_ms - minute_ms % step_ms) in steps:
                 steps[at_ms] = list(map(add, steps[at_ms], activity))
-        return [_point(at_ms, activity, backlog := backlog + activity[_BACKLOG]) for at_ms, activity in steps.items()]
+        return [
+            _point(at_ms, activity, backlog := backlog + activity[_BACKLOG])
+            for at_ms, activity in steps.items()
+        ]
 
     def recent(self, queue: str, total: Activity, now_ms: int) -> QueueMetricPoint:
         """Return the activity of the last few minutes, given the queue's cumulative activity."""
         start_ms, combined = now_ms - now_ms % _MINUTE_MS - _RECENT_MINUTES * _MINUTE_MS, _IDLE
-        stored = map(_decode_minute, islice(reversed(self._minutes.get(queue, ())), _RECENT_MINUTES + 1))
+        stored = map(
+            _decode_minute, islice(reversed(self._minutes.get(queue, ())), _RECENT_MINUTES + 1)
+        )
         for minute_ms, activity in (*stored, self._current(queue, total)):
             if minute_ms >= start_ms:
                 combined = list(map(add, combined, activity))
@@ -100,7 +110,9 @@ class QueueHistory:
 def _point(at_ms: int, activity: Activity, backlog: int) -> QueueMetricPoint:
     added, completed, failed, failed_attempts, _, *buckets = activity
     wait_ms, run_ms = _p95_ms(buckets[:_BUCKETS]), _p95_ms(buckets[_BUCKETS:])
-    return QueueMetricPoint(at_ms, added, completed, failed, wait_ms, run_ms, failed_attempts, backlog)
+    return QueueMetricPoint(
+        at_ms, added, completed, failed, wait_ms, run_ms, failed_attempts, backlog
+    )
 
 
 def _p95_ms(buckets: Sequence[int]) -> int:

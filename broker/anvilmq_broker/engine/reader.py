@@ -13,10 +13,24 @@ from anvilmq_broker.domain.errors import is_containable
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.messages.common import Blocked
 from anvilmq_broker.domain.messages.flows import FlowFound, FlowTree, GetFlow
-from anvilmq_broker.domain.messages.jobs import GetJob, JobFound, JobPage, JobRecord, ListJobs, Wait, WaitJob
+from anvilmq_broker.domain.messages.jobs import (
+    GetJob,
+    JobFound,
+    JobPage,
+    JobRecord,
+    ListJobs,
+    Wait,
+    WaitJob,
+)
 from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
 from anvilmq_broker.domain.messages.owners import DefinitionPage, DefinitionRecord, ListDefinitions
-from anvilmq_broker.domain.messages.queues import GetQueue, GetQueueMetrics, ListQueues, QueueMetrics, QueuePage
+from anvilmq_broker.domain.messages.queues import (
+    GetQueue,
+    GetQueueMetrics,
+    ListQueues,
+    QueueMetrics,
+    QueuePage,
+)
 from anvilmq_broker.domain.messages.schedulers import (
     GetScheduler,
     ListSchedulers,
@@ -90,9 +104,14 @@ class Reader:
 
     def get_jobs(self, queries: Sequence[GetJob | WaitJob], now_ms: int) -> list[QueryResult]:
         """Like `execute`, for several jobs. WaitJob is treated as GetJob."""
-        reads = [GetJob(query.ref, query.full) if isinstance(query, WaitJob) else query for query in queries]
+        reads = [
+            GetJob(query.ref, query.full) if isinstance(query, WaitJob) else query
+            for query in queries
+        ]
         try:
-            return [self._annotate_job(response) for response in self._store.get_jobs(reads, now_ms)]
+            return [
+                self._annotate_job(response) for response in self._store.get_jobs(reads, now_ms)
+            ]
         except Exception as error:
             if not is_containable(error):
                 raise
@@ -100,7 +119,11 @@ class Reader:
 
     def must_wait(self, query: WaitJob, response: QueryResult) -> bool:
         """Return whether the job is unfinished and the caller asked to wait for it."""
-        return isinstance(response, JobFound) and response.job.state not in TERMINAL and query.wait_ms > 0
+        return (
+            isinstance(response, JobFound)
+            and response.job.state not in TERMINAL
+            and query.wait_ms > 0
+        )
 
     def _annotate_job(self, response: QueryResult) -> QueryResult:
         if not isinstance(response, JobFound):
@@ -108,18 +131,30 @@ class Reader:
         (job,) = self._with_leases([response.job])
         if job.wait is None or job.wait.reason != WaitReason.NEXT:
             return JobFound(job)
-        return JobFound(msgspec.structs.replace(job, wait=self._explain_ready_job(job.queue, job.wait)))
+        return JobFound(
+            msgspec.structs.replace(job, wait=self._explain_ready_job(job.queue, job.wait))
+        )
 
     def _explain_ready_job(self, queue: str, wait: Wait) -> Wait:
         """Replace NEXT if the broker or the queue's workers cannot start a job that the store considers ready."""
         if (reason := self._stopped()) is not None:
             return msgspec.structs.replace(wait, reason=reason)
         if not any(self._sessions.available_workers(queue)):
-            reason = WaitReason.WORKERS_UNAVAILABLE if self._sessions.is_served(queue) else WaitReason.NO_WORKER
+            reason = (
+                WaitReason.WORKERS_UNAVAILABLE
+                if self._sessions.is_served(queue)
+                else WaitReason.NO_WORKER
+            )
             return msgspec.structs.replace(wait, reason=reason)
         for worker_id in self._sessions.available_workers(queue) if wait.running_suspects else ():
             if holder := (wait.running_suspects or {}).get(worker_id):
-                return Wait(WaitReason.SUSPECT, holder, worker_id, wait.since_at_ms, by_group=wait.behind_suspect)
+                return Wait(
+                    WaitReason.SUSPECT,
+                    holder,
+                    worker_id,
+                    wait.since_at_ms,
+                    by_group=wait.behind_suspect,
+                )
         return msgspec.structs.replace(wait, share_holders=self._sessions.share_holders(queue))
 
     def _annotate_page(self, response: QueryResult) -> QueryResult:
@@ -127,8 +162,14 @@ class Reader:
             return response
         jobs, after = _truncate(response.jobs, response.next)
         jobs = self._with_leases(jobs)
-        finished_ms = response.next_finished_ms if len(jobs) == len(response.jobs) else jobs[-1].finished_at_ms
-        return msgspec.structs.replace(response, jobs=jobs, next=after, next_finished_ms=finished_ms)
+        finished_ms = (
+            response.next_finished_ms
+            if len(jobs) == len(response.jobs)
+            else jobs[-1].finished_at_ms
+        )
+        return msgspec.structs.replace(
+            response, jobs=jobs, next=after, next_finished_ms=finished_ms
+        )
 
     def _annotate_flow(self, response: QueryResult) -> QueryResult:
         if not isinstance(response, FlowFound) or not any(
@@ -136,7 +177,11 @@ class Reader:
         ):
             return response
         blocked = {item.job.number: item for item in self._store.blocked_jobs()}
-        return msgspec.structs.replace(response, root=_with_blocked(response.root, blocked)) if blocked else response
+        return (
+            msgspec.structs.replace(response, root=_with_blocked(response.root, blocked))
+            if blocked
+            else response
+        )
 
     def _annotate_queues(self, response: QueryResult, now_ms: int) -> QueryResult:
         if not isinstance(response, QueuePage):
@@ -151,7 +196,11 @@ class Reader:
             recent = self._telemetry.history.recent(queue.name, total, now_ms) if total else None
             queues.append(
                 msgspec.structs.replace(
-                    queue, workers=workers[queue.name], totals=totals, recent=recent, blocked=blocked.get(queue.name)
+                    queue,
+                    workers=workers[queue.name],
+                    totals=totals,
+                    recent=recent,
+                    blocked=blocked.get(queue.name),
                 )
             )
         return QueuePage(queues, response.next)
@@ -159,9 +208,13 @@ class Reader:
     def _annotate_schedulers(self, response: QueryResult, now_ms: int) -> QueryResult:
         match response:
             case SchedulerFound(scheduler):
-                return SchedulerFound(self._with_obstacles([scheduler], now_ms)[0], response.recent_runs)
+                return SchedulerFound(
+                    self._with_obstacles([scheduler], now_ms)[0], response.recent_runs
+                )
             case SchedulerPage(schedulers):
-                return SchedulerPage(self._with_obstacles(schedulers, now_ms), response.next, response.ticks)
+                return SchedulerPage(
+                    self._with_obstacles(schedulers, now_ms), response.next, response.ticks
+                )
             case DefinitionPage(definitions):
                 return DefinitionPage(self._with_obstacles(definitions, now_ms), response.next)
         return response
@@ -171,9 +224,13 @@ class Reader:
         blocked = {item.scheduler: item for item in reversed(self._store.blocked_jobs())}
 
         def annotate(record: Record) -> Record:
-            unserved = (name for name in record.health.waiting_queues if not self._sessions.is_served(name))
+            unserved = (
+                name for name in record.health.waiting_queues if not self._sessions.is_served(name)
+            )
             queue = next((name for name in unserved if not self._store.is_held(name, now_ms)), "")
-            health = msgspec.structs.replace(record.health, unserved_queue=queue, blocked=blocked.get(record.name))
+            health = msgspec.structs.replace(
+                record.health, unserved_queue=queue, blocked=blocked.get(record.name)
+            )
             return msgspec.structs.replace(record, health=health)
 
         return [annotate(record) for record in records]
@@ -183,17 +240,23 @@ class Reader:
         if not isinstance(response, QueuePage):
             return response
         telemetry = self._telemetry
-        return QueueMetrics(telemetry.history.points(query, now_ms) if telemetry.tracks(query.queue) else [])
+        return QueueMetrics(
+            telemetry.history.points(query, now_ms) if telemetry.tracks(query.queue) else []
+        )
 
     def _with_leases(self, jobs: list[JobRecord]) -> list[JobRecord]:
         """Add the lease expiry time of each active job, and what blocks or holds a job."""
         started = {job.number for job in jobs if job.starts and job.state not in TERMINAL}
         if not started:
             return jobs
-        blocked = {item.job.number: item for item in self._store.blocked_jobs(min(started), max(started))}
+        blocked = {
+            item.job.number: item for item in self._store.blocked_jobs(min(started), max(started))
+        }
         return [
             msgspec.structs.replace(
-                job, lease_expires_at_ms=self._leases.expires_at_ms(job.number), blocked=blocked.get(job.number)
+                job,
+                lease_expires_at_ms=self._leases.expires_at_ms(job.number),
+                blocked=blocked.get(job.number),
             )
             if job.state == State.ACTIVE or job.number in blocked
             else job
@@ -203,7 +266,9 @@ class Reader:
 
 def _with_blocked(node: FlowTree, blocked: dict[int, Blocked]) -> FlowTree:
     job = msgspec.structs.replace(node.job, blocked=blocked.get(node.job.number))
-    return msgspec.structs.replace(node, job=job, children=[_with_blocked(child, blocked) for child in node.children])
+    return msgspec.structs.replace(
+        node, job=job, children=[_with_blocked(child, blocked) for child in node.children]
+    )
 
 
 def _truncate(jobs: list[JobRecord], next: int | None) -> tuple[list[JobRecord], int | None]:

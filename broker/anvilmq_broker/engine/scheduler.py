@@ -33,8 +33,8 @@ class Scheduler:
     """The timers of all job schedulers.
 
     Attributes:
-        serving_since_ms: The end of the last downtime. Runs that were due earlier follow the scheduler's catch-up
-            policy.
+        serving_since_ms: The end of the last downtime. Runs that were due earlier follow the
+            scheduler's catch-up policy.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -91,13 +91,16 @@ class Scheduler:
         self.serving_since_ms = self._last_ms = now_ms
         self._reanchor_after = ""
 
-    def due(self, now_ms: int, has_capacity: Callable[[], bool], busy: bool = False) -> list[Command]:
+    def due(
+        self, now_ms: int, has_capacity: Callable[[], bool], busy: bool = False
+    ) -> list[Command]:
         """Return the scheduler commands to execute in this batch.
 
         Args:
             now_ms: The current broker time.
             has_capacity: Returns whether the store can accept new jobs.
-            busy: Whether the batch has other work. If so, due runs are postponed by at most one batch.
+            busy: Whether the batch has other work. If so, due runs are postponed by at most one
+                batch.
         """
         if now_ms - self._last_ms > PAUSE_MS:
             self.serving_since_ms = now_ms

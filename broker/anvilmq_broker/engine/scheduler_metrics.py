@@ -43,7 +43,9 @@ def snapshot(store: Store) -> Snapshot:
     for queue, count in Counter(item.queue for item in store.blocked_jobs()).items():
         blocked.set(count, (queue,))
     approvals = Gauge(
-        "anvilmq_approvals_waiting", "Steps that are waiting for approval, up to 1,000 in total.", "queue"
+        "anvilmq_approvals_waiting",
+        "Steps that are waiting for approval, up to 1,000 in total.",
+        "queue",
     )
     for queue, count in store.approval_counts(MAX_APPROVALS).items():
         approvals.set(count, (queue,))

@@ -1,7 +1,7 @@
 """Tracks connected workers and their pools in memory.
 
-This module neither writes nor sends. Changes that must be stored are returned as commands, and messages for workers are
-added to `PendingNotices` to be sent after the commit.
+This module neither writes nor sends. Changes that must be stored are returned as commands, and
+messages for workers are added to `PendingNotices` to be sent after the commit.
 """
 
 from __future__ import annotations
@@ -91,7 +91,9 @@ class _Caller(msgspec.Struct):
 class Sessions:
     """The registry of connected workers."""
 
-    def __init__(self, dispatcher: Dispatcher, leases: Leases, clock: Clock, set_limits: SetLimits) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, leases: Leases, clock: Clock, set_limits: SetLimits
+    ) -> None:
         self.setbacks = SetbackNotices()
         self._worker_limits = WorkerLimits(dispatcher, set_limits)
         self._dispatcher = dispatcher
@@ -109,8 +111,8 @@ class Sessions:
     def open(self, peer: Peer, message: OpenSession, notices: PendingNotices) -> Reap | None:
         """Open a session, replacing any earlier session of the same worker.
 
-        The worker lists the jobs that it is still running. This returns a command to release any other jobs that were
-        sent to its earlier sessions.
+        The worker lists the jobs that it is still running. This returns a command to release any
+        other jobs that were sent to its earlier sessions.
         """
         worker_id = message.worker.worker_id
         earlier = self._by_worker.get(worker_id)
@@ -124,19 +126,30 @@ class Sessions:
         self._by_key[peer.id, message.session] = session
         self._by_worker[worker_id] = session
         # A restart of the engine loses the options that the worker declared for its leases.
-        options = {queue: pool.leases for pool in message.pools if pool.leases for queue in pool.queues}
+        options = {
+            queue: pool.leases for pool in message.pools if pool.leases for queue in pool.queues
+        }
         for ref in message.resume if options else ():
             if (lease := self._leases.find(ref.token)) is not None and lease.queue in options:
                 lease.adopt(options[lease.queue])
-        interrupts = [interrupt for ref in message.resume if (interrupt := self.renew(ref, worker_id)) is not None]
+        interrupts = [
+            interrupt
+            for ref in message.resume
+            if (interrupt := self.renew(ref, worker_id)) is not None
+        ]
         notices.before.append((peer, Opened(message.session, interrupts)))
         listed = {ref.token for ref in message.resume}
         held = list(self._leases.held_by(worker_id))
         if unscoped(worker_id) != worker_id:
-            # A lease stored without an authenticated identity (see `client_ids`) may belong to another client with the
-            # same worker ID. Count it as this worker's only if the worker serves its queue.
+            # A lease stored without an authenticated identity (see `client_ids`) may belong to
+            # another client with the same worker ID. Count it as this worker's only if the worker
+            # serves its queue.
             queues = {queue for pool in message.pools for queue in pool.queues}
-            held += [lease for lease in self._leases.held_by(unscoped(worker_id)) if lease.queue in queues]
+            held += [
+                lease
+                for lease in self._leases.held_by(unscoped(worker_id))
+                if lease.queue in queues
+            ]
         missing = [lease.ref for lease in held if not lease.claim_id and lease.token not in listed]
         return Reap(abandoned=missing) if missing else None
 
@@ -156,7 +169,9 @@ class Sessions:
         if session is None:
             return
         ids = (
-            [pool_id for pool_id in message.pools if pool_id in session.pools] if message.pools else list(session.pools)
+            [pool_id for pool_id in message.pools if pool_id in session.pools]
+            if message.pools
+            else list(session.pools)
         )
         for pool_id in ids:
             self._dispatcher.revoke_credit(session.pools[pool_id])
@@ -180,8 +195,8 @@ class Sessions:
     def mark_unresponsive(self, lease: Lease) -> None:
         """Pause deliveries to the holder of an expired lease until it sends another message.
 
-        The worker may be frozen with its stream still open. Redelivering the job to it would stall repeatedly and
-        eventually fail the job.
+        The worker may be frozen with its stream still open. Redelivering the job to it would stall
+        repeatedly and eventually fail the job.
         """
         session = self.by_lease(lease)
         if session is not None:
@@ -220,11 +235,15 @@ class Sessions:
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())
         if lease is None:
             return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.LEASE_LOST)
-        if lease.is_stopping:  # The attempt has timed out, and keeps its lease only until its handler stops.
+        if (
+            lease.is_stopping
+        ):  # The attempt has timed out, and keeps its lease only until its handler stops.
             return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.ATTEMPT_TIMEOUT)
         if lease.cancel is None:
             return None
-        return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.CANCEL_REQUESTED, lease.cancel)
+        return Interrupt(
+            ref.number, ref.created_ms, ref.token, InterruptCause.CANCEL_REQUESTED, lease.cancel
+        )
 
     def claimed(self, claim: Claim) -> None:
         """Record a ClaimJobs call so that its caller is listed as a worker."""
@@ -233,11 +252,17 @@ class Sessions:
         # Remove and reinsert the entry to keep the dictionary ordered by most recent call.
         caller = self._callers.pop(claim.worker.worker_id, None)
         first = caller.first_at_ms if caller is not None else now
-        self._callers[claim.worker.worker_id] = _Caller(claim.worker, claim.queues, first, now, polled_ms)
+        self._callers[claim.worker.worker_id] = _Caller(
+            claim.worker, claim.queues, first, now, polled_ms
+        )
 
-    def slot(self, worker: WorkerIdentity, claim_id: str = "", leases: LeaseOptions | None = None) -> protocol.Slot:
+    def slot(
+        self, worker: WorkerIdentity, claim_id: str = "", leases: LeaseOptions | None = None
+    ) -> protocol.Slot:
         """Create a `Slot` with a unique `handle`, which is used to route started jobs back to the worker."""
-        return protocol.Slot(worker.worker_id, claim_id, next(self._handles), leases, worker.supports_patches)
+        return protocol.Slot(
+            worker.worker_id, claim_id, next(self._handles), leases, worker.supports_patches
+        )
 
     def by_handle(self, handle: int) -> Session | None:
         """Return the open session that has a worker pool with this `Slot.handle`, if any."""
@@ -249,7 +274,9 @@ class Sessions:
 
     def is_served(self, queue: str) -> bool:
         """Return whether a session or a recent ClaimJobs caller serves the queue."""
-        return bool(self._dispatcher.pools(queue)) or any(queue in caller.queues for caller in self._recent_callers())
+        return bool(self._dispatcher.pools(queue)) or any(
+            queue in caller.queues for caller in self._recent_callers()
+        )
 
     def available_workers(self, queue: str) -> Iterator[str]:
         """Yield the workers that get the queue's jobs when they have a free slot. A worker may be repeated."""
@@ -257,7 +284,9 @@ class Sessions:
             session = self._by_handle.get(pool.slot.handle)
             if not (pool.paused or pool.peer.congested or (session and session.draining)):
                 yield pool.slot.worker_id
-        yield from (caller.worker.worker_id for caller in self._recent_callers() if queue in caller.queues)
+        yield from (
+            caller.worker.worker_id for caller in self._recent_callers() if queue in caller.queues
+        )
 
     def share_holders(self, queue: str) -> tuple[JobRef, ...]:
         """Return the three oldest running jobs of a queue that has used up its share of the operator's runner."""
@@ -273,7 +302,11 @@ class Sessions:
     def worker_counts(self) -> Counter[str]:
         """Count the sessions and recent ClaimJobs callers that serve each queue."""
         workers = {(queue, session.worker.worker_id) for queue, session in self.by_queue()}
-        workers |= {(queue, caller.worker.worker_id) for caller in self._recent_callers() for queue in caller.queues}
+        workers |= {
+            (queue, caller.worker.worker_id)
+            for caller in self._recent_callers()
+            for queue in caller.queues
+        }
         return Counter(queue for queue, _ in workers)
 
     def polled_queues(self) -> list[str]:
@@ -296,14 +329,27 @@ class Sessions:
 
     def list_workers(self, query: ListWorkers) -> WorkerPage:
         """Return a page of sessions and recent ClaimJobs callers, ordered by worker ID."""
-        records = {caller.worker.worker_id: self._record_of_caller(caller) for caller in self._recent_callers()}
-        records |= {session.worker.worker_id: self._record(session) for session in self._by_key.values()}
-        names = sorted(name for name, record in records.items() if name > query.after and _is_listed(record, query))
+        records = {
+            caller.worker.worker_id: self._record_of_caller(caller)
+            for caller in self._recent_callers()
+        }
+        records |= {
+            session.worker.worker_id: self._record(session) for session in self._by_key.values()
+        }
+        names = sorted(
+            name
+            for name, record in records.items()
+            if name > query.after and _is_listed(record, query)
+        )
         page = names[: query.limit]
-        return WorkerPage([records[name] for name in page], page[-1] if len(names) > len(page) else "")
+        return WorkerPage(
+            [records[name] for name in page], page[-1] if len(names) > len(page) else ""
+        )
 
     def _open_pool(self, session: Session, pool: worker_messages.Pool) -> None:
-        opened = Pool(pool.id, session.peer, pool.queues, self.slot(session.worker, leases=pool.leases))
+        opened = Pool(
+            pool.id, session.peer, pool.queues, self.slot(session.worker, leases=pool.leases)
+        )
         opened.concurrency = pool.concurrency
         session.pools[pool.id] = opened
         self._by_handle[opened.slot.handle] = session
@@ -362,7 +408,9 @@ class Sessions:
     def _record_of_caller(self, caller: _Caller) -> WorkerRecord:
         running = self._leases.count_held_by(caller.worker.worker_id)
         pools = [worker_messages.Pool(1, caller.queues)]
-        return WorkerRecord(caller.worker, pools, running, 0, caller.first_at_ms, caller.last_at_ms, False, False)
+        return WorkerRecord(
+            caller.worker, pools, running, 0, caller.first_at_ms, caller.last_at_ms, False, False
+        )
 
 
 def _is_listed(record: WorkerRecord, query: ListWorkers) -> bool:

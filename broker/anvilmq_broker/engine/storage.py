@@ -18,7 +18,8 @@ from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
 _MAINTENANCE_REQUIRED: Final = Rejection(
-    "MAINTENANCE_REQUIRED", "compaction requires maintenance mode; run `anvilmq admin compact`, which turns it on"
+    "MAINTENANCE_REQUIRED",
+    "compaction requires maintenance mode; run `anvilmq admin compact`, which turns it on",
 )
 
 
@@ -30,7 +31,9 @@ class FileTasks(Protocol):
         """Whether the engine must postpone all writes until the current task ends."""
 
     def request(
-        self, query: storage.CreateBackup | storage.CompactStorage, respond: Callable[[QueryResult], None]
+        self,
+        query: storage.CreateBackup | storage.CompactStorage,
+        respond: Callable[[QueryResult], None],
     ) -> None:
         """Start a task, and call `respond` when it ends."""
 
@@ -59,14 +62,20 @@ class NoFileTasks:
         self._store = store
 
     def request(
-        self, query: storage.CreateBackup | storage.CompactStorage, respond: Callable[[QueryResult], None]
+        self,
+        query: storage.CreateBackup | storage.CompactStorage,
+        respond: Callable[[QueryResult], None],
     ) -> None:
         if self._store != "postgres":
-            message = "the memory store has no database file; start the broker with ANVILMQ_STORE=libsql"
+            message = (
+                "the memory store has no database file; start the broker with ANVILMQ_STORE=libsql"
+            )
         elif isinstance(query, storage.CreateBackup):
             message = "the broker does not back up PostgreSQL; use pg_dump, pg_basebackup or your provider's backups"
         else:
-            message = "the broker does not compact PostgreSQL; rely on autovacuum, or use VACUUM FULL"
+            message = (
+                "the broker does not compact PostgreSQL; rely on autovacuum, or use VACUUM FULL"
+            )
         respond(Rejection("STORE_UNSUPPORTED", message))
 
     def step(self, wrote: bool) -> None:
@@ -89,11 +98,17 @@ class StorageService:
     """Executes storage queries between batches.
 
     Attributes:
-        maintenance_reason: The administrator's reason, which can be empty, or None outside maintenance mode.
+        maintenance_reason: The administrator's reason, which can be empty, or None outside
+            maintenance mode.
     """
 
     def __init__(
-        self, store: protocol.Store, tasks: FileTasks, hub: Hub, dispatcher: Dispatcher, telemetry: Telemetry
+        self,
+        store: protocol.Store,
+        tasks: FileTasks,
+        hub: Hub,
+        dispatcher: Dispatcher,
+        telemetry: Telemetry,
     ) -> None:
         self._store = store
         self._tasks = tasks
@@ -120,7 +135,9 @@ class StorageService:
                 (suspended.add if enabled else suspended.discard)(WaitReason.MAINTENANCE)
                 self._telemetry.maintenance_changed(enabled, reason)
                 respond(Done())
-            case storage.CompactStorage() if self.maintenance_reason is None and self._store.sizes() is not None:
+            case storage.CompactStorage() if (
+                self.maintenance_reason is None and self._store.sizes() is not None
+            ):
                 respond(_MAINTENANCE_REQUIRED)
             case _:
                 self._tasks.request(query, respond)

@@ -64,7 +64,11 @@ class Telemetry:
             "queue",
         )
         self._finished = Counter(
-            "anvilmq_jobs_finished_total", "Jobs that reached a terminal state.", "queue", "state", "reason"
+            "anvilmq_jobs_finished_total",
+            "Jobs that reached a terminal state.",
+            "queue",
+            "state",
+            "reason",
         )
         self._attempts = Counter(
             "anvilmq_attempts_total",
@@ -79,13 +83,18 @@ class Telemetry:
         )
         self._run = Histogram("anvilmq_job_run_seconds", "Duration of job attempts.", "queue")
         self._due_lag = Histogram(
-            "anvilmq_job_due_lag_seconds", "Time from when a delayed job became due until it started.", "queue"
+            "anvilmq_job_due_lag_seconds",
+            "Time from when a delayed job became due until it started.",
+            "queue",
         )
         self._ticks = Counter(
-            "anvilmq_scheduler_ticks_total", "Scheduled runs that were fired, skipped or missed.", "outcome"
+            "anvilmq_scheduler_ticks_total",
+            "Scheduled runs that were fired, skipped or missed.",
+            "outcome",
         )
         self._tick_lag = Histogram(
-            "anvilmq_scheduler_tick_lag_seconds", "Time from when a scheduled run was due until it fired."
+            "anvilmq_scheduler_tick_lag_seconds",
+            "Time from when a scheduled run was due until it fired.",
         )
         self._administered = Counter(
             "anvilmq_admin_jobs_total",
@@ -93,10 +102,16 @@ class Telemetry:
             "queue",
             "action",
         )
-        self._steps = Counter("anvilmq_steps_saved_total", "Step results that durable handlers saved.", "queue")
-        self._step_failures = Counter("anvilmq_step_failures_total", "Tries of steps that raised an error.", "queue")
+        self._steps = Counter(
+            "anvilmq_steps_saved_total", "Step results that durable handlers saved.", "queue"
+        )
+        self._step_failures = Counter(
+            "anvilmq_step_failures_total", "Tries of steps that raised an error.", "queue"
+        )
         self._unread_input = Counter(
-            "anvilmq_unread_input_jobs_total", "Jobs that completed without reading a signal or message.", "queue"
+            "anvilmq_unread_input_jobs_total",
+            "Jobs that completed without reading a signal or message.",
+            "queue",
         )
         self._restore_hold = Gauge(
             "anvilmq_restore_hold", "1 if the broker is on hold after a restore, and 0 otherwise."
@@ -116,16 +131,20 @@ class Telemetry:
             "template",
             bounds=(1, 5, 15, 60, 300, 900, 1800, 3600, 7200, 14_400, 43_200, 86_400),
         )
-        self._flow_nodes = Counter("anvilmq_flow_nodes_created_total", "Jobs created as part of new flows.")
+        self._flow_nodes = Counter(
+            "anvilmq_flow_nodes_created_total", "Jobs created as part of new flows."
+        )
         self._parent_failures = Counter(
             "anvilmq_flow_parent_failures_total",
             "Parent jobs that failed because a child with the FAIL_PARENT policy failed.",
         )
         self._merges = Counter(
-            "anvilmq_flow_merges_total", "AddFlowMerge calls that added children to an existing job."
+            "anvilmq_flow_merges_total",
+            "AddFlowMerge calls that added children to an existing job.",
         )
         self._merge_nodes = Counter(
-            "anvilmq_flow_merge_nodes_total", "Child jobs added to existing jobs by AddFlowMerge calls."
+            "anvilmq_flow_merge_nodes_total",
+            "Child jobs added to existing jobs by AddFlowMerge calls.",
         )
         self._pruned_early = Counter(
             "anvilmq_jobs_pruned_early_total",
@@ -139,7 +158,9 @@ class Telemetry:
         self._next_low_space_log_ms = -math.inf
         self._commit = Histogram("anvilmq_store_commit_seconds", "Duration of database commits.")
         self._batch = Histogram(
-            "anvilmq_store_batch_commands", "Number of commands per database transaction.", bounds=metrics.COUNTS
+            "anvilmq_store_batch_commands",
+            "Number of commands per database transaction.",
+            bounds=metrics.COUNTS,
         )
         # Cache the label tuples to avoid building them for every job.
         self._queue_labels: dict[str, Labels] = {}
@@ -173,7 +194,9 @@ class Telemetry:
 
     def steps_saved(self, effect: protocol.StepsSaved) -> None:
         """Count the results or failed tries of steps that handlers saved."""
-        (self._step_failures if effect.failed else self._steps).add((self._queues(effect.queue),), effect.count)
+        (self._step_failures if effect.failed else self._steps).add(
+            (self._queues(effect.queue),), effect.count
+        )
         # A step's last try is counted with the attempt that it fails.
         if effect.retried:
             self._attempts.add(self._outcome_of(effect.queue, AttemptOutcome.FAILED), effect.count)
@@ -182,7 +205,9 @@ class Telemetry:
         """Count and log a job that completed with unread signals or messages."""
         self._unread_input.add((self._queues(effect.queue),))
         if structlog.is_configured():
-            self._log.warning("input_unread", queue=effect.queue, job_number=effect.job.number, names=effect.names)
+            self._log.warning(
+                "input_unread", queue=effect.queue, job_number=effect.job.number, names=effect.names
+            )
 
     def template_run_ended(self, effect: protocol.TemplateRunEnded) -> None:
         """Count a template's run and record its duration."""
@@ -194,7 +219,11 @@ class Telemetry:
 
     def ticked(self, effect: protocol.Ticked) -> None:
         """Count scheduled runs and record how late they fired."""
-        for outcome, count in (("fired", len(effect.late_ms)), ("skipped", effect.skipped), ("missed", effect.missed)):
+        for outcome, count in (
+            ("fired", len(effect.late_ms)),
+            ("skipped", effect.skipped),
+            ("missed", effect.missed),
+        ):
             if count:
                 self._ticks.add((outcome,), count)
         for late in effect.late_ms:
@@ -202,7 +231,8 @@ class Telemetry:
 
     def started(self, starts: Iterable[protocol.Started], now_ms: int) -> None:
         """Record how long the started jobs had been waiting, and create the metric series for their names."""
-        # Many jobs in a batch have the same timestamps. Group them and update the histogram once per group.
+        # Many jobs in a batch have the same timestamps. Group them and update the histogram once
+        # per group.
         waits: dict[tuple[str, int, bool], int] = {}
         names: dict[tuple[str, str], None] = {}  # An ordered set of (queue, job name).
         for effect in starts:
@@ -211,8 +241,9 @@ class Telemetry:
             names[delivery.queue, delivery.name] = None
             created_ms = delivery.created_ms
             if not since_ms:
-                # The time at which the job became ready is unknown, so use its creation time. Skip a job that has
-                # started before, because its earlier attempts would count as waiting.
+                # The time at which the job became ready is unknown, so use its creation time. Skip
+                # a job that has started before, because its earlier attempts would count as
+                # waiting.
                 if delivery.starts != 1:
                     continue
                 since_ms = created_ms
@@ -220,7 +251,9 @@ class Telemetry:
             group = (delivery.queue, since_ms, delayed)
             waits[group] = waits.get(group, 0) + 1
         for queue, name in names:
-            self._name_metrics.labels(self._queues(queue), name)  # This creates the name's failure counters.
+            self._name_metrics.labels(
+                self._queues(queue), name
+            )  # This creates the name's failure counters.
         for (queue, since_ms, delayed), count in waits.items():
             labels = self._labels_of(queue)
             waited = max(0.0, (now_ms - since_ms) / 1000)
@@ -235,7 +268,8 @@ class Telemetry:
         count = len(effect.jobs)
         self._attempts.add(self._outcome_of(queue, _COMPLETED), count)
         self._finished.add(self._finish_of(queue, State.COMPLETED, FinishReason.COMPLETED), count)
-        # Jobs that started together have the same run time, so each start time needs only one update.
+        # Jobs that started together have the same run time, so each start time needs only one
+        # update.
         jobs_by_start: dict[int, int] = {}
         for _, _, _, started_at_ms in effect.jobs:
             jobs_by_start[started_at_ms] = jobs_by_start.get(started_at_ms, 0) + 1
@@ -249,10 +283,16 @@ class Telemetry:
             return
         self._attempts.add(self._outcome_of(effect.queue, effect.outcome))
         self._record_run_time(
-            now_ms - effect.started_at_ms, self._labels_of(effect.queue), effect.name, effect.outcome, 1
+            now_ms - effect.started_at_ms,
+            self._labels_of(effect.queue),
+            effect.name,
+            effect.outcome,
+            1,
         )
 
-    def _record_run_time(self, elapsed_ms: int, labels: Labels, name: str, outcome: int, times: int) -> None:
+    def _record_run_time(
+        self, elapsed_ms: int, labels: Labels, name: str, outcome: int, times: int
+    ) -> None:
         """Record `times` attempts that had the same duration and outcome. `labels` holds only the queue's label."""
         seconds = max(0.0, elapsed_ms / 1000)
         self._run.observe(seconds, labels, times)
@@ -272,7 +312,9 @@ class Telemetry:
 
     def serving(self, driver: str, schema_version: int, active: int) -> None:
         """Log that the engine has started."""
-        self._log.info("engine_serving", driver=driver, schema_version=schema_version, active_jobs=active)
+        self._log.info(
+            "engine_serving", driver=driver, schema_version=schema_version, active_jobs=active
+        )
 
     def stopped(self) -> None:
         """Log a clean shutdown."""
@@ -285,7 +327,9 @@ class Telemetry:
     def contained(self, subject: str, error: Exception) -> None:
         """Count and log an unexpected error that did not stop the engine."""
         self._internal_errors.add()
-        self._log.error("internal_error", subject=subject, traceback="".join(traceback.format_exception(error)))
+        self._log.error(
+            "internal_error", subject=subject, traceback="".join(traceback.format_exception(error))
+        )
 
     def forget(self, queue: str) -> None:
         """Drop a deleted queue's series, so that another queue can have its label."""
@@ -301,7 +345,9 @@ class Telemetry:
     def attempt_expired(self, lease: Lease, outcome: int) -> None:
         """Log an attempt that timed out or whose lease expired."""
         event = "attempt_timed_out" if outcome == AttemptOutcome.TIMED_OUT else "attempt_stalled"
-        self._log.warning(event, queue=lease.queue, job_number=lease.number, worker_id=unscoped(lease.worker_id))
+        self._log.warning(
+            event, queue=lease.queue, job_number=lease.number, worker_id=unscoped(lease.worker_id)
+        )
 
     def worker_reserved(self, worker_id: str, queue: str) -> None:
         """Log that a worker stops receiving jobs, so that it can run a suspect alone."""
@@ -309,9 +355,12 @@ class Telemetry:
 
     def worker_connected(self, worker: WorkerIdentity) -> None:
         """Log a new worker session."""
-        # An unconfigured logger would print to the standard output of a program that embeds the engine.
+        # An unconfigured logger would print to the standard output of a program that embeds the
+        # engine.
         if structlog.is_configured():
-            self._log.info("worker_connected", worker_id=unscoped(worker.worker_id), name=worker.name)
+            self._log.info(
+                "worker_connected", worker_id=unscoped(worker.worker_id), name=worker.name
+            )
 
     def gateway_lost(self, peer_id: int) -> None:
         """Log that a gateway disconnected."""
@@ -325,7 +374,9 @@ class Telemetry:
         """Report that the broker has started on hold after a restore, or has been resumed."""
         self._restore_hold.set(held)
         if held:
-            self._log.warning("restore_held", message="no job starts until you run `anvilmq admin resume`")
+            self._log.warning(
+                "restore_held", message="no job starts until you run `anvilmq admin resume`"
+            )
         else:
             self._log.info("restore_resumed")
 
@@ -381,9 +432,15 @@ class Telemetry:
         jobs = Gauge("anvilmq_jobs", "Current number of jobs in each state.", "queue", "state")
         for (queue, state), number in counts.items():
             jobs.add((self._queues(queue), _STATES[state]), number)
-        waiting = Gauge("anvilmq_flow_waiting_children", "Jobs that are waiting for their children to finish.")
-        waiting.set(sum(number for (_, state), number in counts.items() if state == State.WAITING_CHILDREN))
-        schedulers = Gauge("anvilmq_schedulers", "Current number of job schedulers in each state.", "state")
+        waiting = Gauge(
+            "anvilmq_flow_waiting_children", "Jobs that are waiting for their children to finish."
+        )
+        waiting.set(
+            sum(number for (_, state), number in counts.items() if state == State.WAITING_CHILDREN)
+        )
+        schedulers = Gauge(
+            "anvilmq_schedulers", "Current number of job schedulers in each state.", "state"
+        )
         for scheduler_state, number in scheduler_counts.items():
             schedulers.set(number, (scheduler_state,))
         families: list[Counter | Histogram] = [
@@ -395,7 +452,11 @@ class Telemetry:
             waiting,
             *(_volume_gauges(sizes) if sizes is not None else ()),
         ]
-        return [family.family() for family in families] + metrics.collect(self) + metrics.collect(self._name_metrics)
+        return (
+            [family.family() for family in families]
+            + metrics.collect(self)
+            + metrics.collect(self._name_metrics)
+        )
 
     def _group_gauge(self, counts: dict[tuple[str, GroupState], int]) -> Gauge:
         gauge = Gauge(
@@ -417,7 +478,8 @@ class Telemetry:
     def queue_totals(self) -> dict[str, Activity]:
         """Return each queue's activity since startup and its current backlog, for the history charts.
 
-        Each value is a flat list of five counts, followed by the buckets of the wait times and of the run times.
+        Each value is a flat list of five counts, followed by the buckets of the wait times and of
+        the run times.
         """
         jobs: defaultdict[tuple[str, str], int] = defaultdict(int)
         for (queue, _), count in self._added.values.items():
@@ -427,14 +489,21 @@ class Telemetry:
         for (queue, outcome), count in self._attempts.values.items():
             jobs[queue, "failed_attempts"] += int(count) if outcome in FAILURES else 0
         for (queue, job_state), number in self.read_counts().items():
-            # Only a limited number of queues get their own metric label. The backlogs of the others are left out.
+            # Only a limited number of queues get their own metric label. The backlogs of the others
+            # are left out.
             if job_state in (State.WAITING, State.DELAYED) and self._queues(queue) == queue:
                 jobs[queue, "backlog"] += number
-        # Remember every queue seen so far, so that one whose backlog has drained is still reported, with a zero.
-        self._charted.update(labels[0] for labels in (*jobs, *self._wait.samples, *self._run.samples))
+        # Remember every queue seen so far, so that one whose backlog has drained is still reported,
+        # with a zero.
+        self._charted.update(
+            labels[0] for labels in (*jobs, *self._wait.samples, *self._run.samples)
+        )
         return {
             queue: [
-                *(jobs[queue, change] for change in ("added", "completed", "failed", "failed_attempts", "backlog")),
+                *(
+                    jobs[queue, change]
+                    for change in ("added", "completed", "failed", "failed_attempts", "backlog")
+                ),
                 *self._history_wait.counts((queue,)),
                 *self._history_run.counts((queue,)),
             ]
@@ -443,11 +512,20 @@ class Telemetry:
 
     def queue_limits(self, queues: dict[str, QueueControls], now_ms: int) -> metrics.Snapshot:
         """Return gauges for the queues' pauses and limits."""
-        paused = Gauge("anvilmq_queue_paused", "1 if the queue is paused, and 0 otherwise.", "queue")
-        limited = Gauge("anvilmq_queue_rate_limited", "1 if a rate limit is stopping jobs from starting.", "queue")
-        max_active = Gauge("anvilmq_queue_max_active", "Concurrency limit, for queues that have one.", "queue")
+        paused = Gauge(
+            "anvilmq_queue_paused", "1 if the queue is paused, and 0 otherwise.", "queue"
+        )
+        limited = Gauge(
+            "anvilmq_queue_rate_limited",
+            "1 if a rate limit is stopping jobs from starting.",
+            "queue",
+        )
+        max_active = Gauge(
+            "anvilmq_queue_max_active", "Concurrency limit, for queues that have one.", "queue"
+        )
         for queue, controls in queues.items():
-            # Only a limited number of queues get their own metric label, so skip idle queues that have no limits.
+            # Only a limited number of queues get their own metric label, so skip idle queues that
+            # have no limits.
             if not (queue in self._queues or throttling.applies(controls, now_ms)):
                 continue
             labels = (self._queues(queue),)
@@ -484,7 +562,9 @@ class Telemetry:
         return oldest
 
     def _worker_gauges(self, sessions: Sessions, held: Iterable[Lease]) -> list[Gauge]:
-        workers = Gauge("anvilmq_workers", "Connected workers that serve the queue.", "queue", "state")
+        workers = Gauge(
+            "anvilmq_workers", "Connected workers that serve the queue.", "queue", "state"
+        )
         slots = Gauge(
             "anvilmq_worker_slots",
             "Number of jobs that workers hold (busy) or have spare capacity to accept (open). Spare capacity that"
@@ -505,7 +585,10 @@ class Telemetry:
     def _outcome_of(self, queue: str, outcome: int) -> Labels:
         labels = self._outcome_labels.get((queue, outcome))
         if labels is None:
-            labels = self._outcome_labels[queue, outcome] = (self._queues(queue), _OUTCOMES[outcome])
+            labels = self._outcome_labels[queue, outcome] = (
+                self._queues(queue),
+                _OUTCOMES[outcome],
+            )
         return labels
 
     def _finish_of(self, queue: str, state: int, reason: int) -> Labels:

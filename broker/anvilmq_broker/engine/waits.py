@@ -98,8 +98,8 @@ class WaitingClaims:
         if not waiting.callers:
             self.end(waiting)
         else:
-            # Move the pool to the gateway of a remaining caller. Otherwise, congestion on the removed call's gateway
-            # would pause deliveries to the other callers.
+            # Move the pool to the gateway of a remaining caller. Otherwise, congestion on the
+            # removed call's gateway would pause deliveries to the other callers.
             waiting.pool.peer = next(iter(waiting.callers.values()))
 
     def drop_peer(self, peer: Peer) -> None:
@@ -113,7 +113,9 @@ class WaitingClaims:
 
     def pop_overdue(self, now_ms: float) -> list[tuple[Peer, int]]:
         """Remove and return the calls that have timed out. Other calls with the same claim ID keep waiting."""
-        overdue = [(self._by_call[key].callers[key], key) for key in self._deadlines.pop_due(now_ms, _ALL)]
+        overdue = [
+            (self._by_call[key].callers[key], key) for key in self._deadlines.pop_due(now_ms, _ALL)
+        ]
         for _, key in overdue:
             self.forget(key)
         displaced, self._displaced = self._displaced, []

@@ -65,7 +65,10 @@ class SetbackNotices:
 
     def close(self, pool: Pool) -> None:
         for queue in pool.queues:
-            if self._listeners.get(queue, {}).pop(pool, None) is not None and not self._listeners[queue]:
+            if (
+                self._listeners.get(queue, {}).pop(pool, None) is not None
+                and not self._listeners[queue]
+            ):
                 del self._listeners[queue]
 
     def add(self, setback: Setback) -> None:

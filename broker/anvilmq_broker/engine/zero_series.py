@@ -1,7 +1,7 @@
 """Exports zeros for series that have no value yet.
 
-Prometheus treats a missing series as unknown. Without the zeros, an alert on `anvilmq_workers == 0` would never fire, and
-`increase()` would miss the first failure.
+Prometheus treats a missing series as unknown. Without the zeros, an alert on `anvilmq_workers == 0`
+would never fire, and `increase()` would miss the first failure.
 """
 
 from __future__ import annotations
@@ -54,8 +54,18 @@ _LABEL_VALUES: Final[dict[str, list[Labels]]] = {
 
 def with_zero_series(snapshot: Snapshot) -> Snapshot:
     """Add the missing series for the broker as a whole, and for every queue that appears in any metric."""
-    queues = sorted({sample.labels[0] for family in snapshot if _is_per_queue(family) for sample in family.samples})
-    return [replace(family, samples=family.samples + _missing_samples(family, queues)) for family in snapshot]
+    queues = sorted(
+        {
+            sample.labels[0]
+            for family in snapshot
+            if _is_per_queue(family)
+            for sample in family.samples
+        }
+    )
+    return [
+        replace(family, samples=family.samples + _missing_samples(family, queues))
+        for family in snapshot
+    ]
 
 
 def _is_per_queue(family: Family) -> bool:

@@ -24,7 +24,9 @@ log: Final = structlog.get_logger()
 WINDOW_S: Final = 60
 LINES_PER_WINDOW: Final = 60
 """The limit for each token's routine calls, and separately for its refused calls."""
-_NEVER_LIMITED: Final = frozenset("DecideApproval SignalJob UpsertFlowTemplate UpsertScheduler".split())
+_NEVER_LIMITED: Final = frozenset(
+    "DecideApproval SignalJob UpsertFlowTemplate UpsertScheduler".split()
+)
 """Calls that are never omitted when they succeed, although applications can make them."""
 _AUDITED: Final = _NEVER_LIMITED | frozenset(
     """CancelJob UpdateJob RetryJob RedriveJob PromoteJob DeleteJob RetryJobs RedriveJobs PromoteJobs CancelJobs DeleteJobs
@@ -81,8 +83,8 @@ class Audit:
     ) -> None:
         """Write the audit line for a call, unless the call is exempt or its token has used up its limit of lines.
 
-        A call that was denied access is never exempt. `caller` and `request` are None if the call failed before they
-        were known. `flows` are the flows that the call acted on.
+        A call that was denied access is never exempt. `caller` and `request` are None if the call
+        failed before they were known. `flows` are the flows that the call acted on.
         """
         name = method.label.partition("/")[2]  # A label has the form "Service/Method".
         token = caller.token_name if caller else ""
@@ -92,26 +94,38 @@ class Audit:
             return
         scopes = access.scopes_of(access.RULES[method.path], request)
         is_always_logged = name in _NEVER_LIMITED and outcome == "OK"
-        # A call that producers or workers may make, and not only administrators, can be very frequent.
+        # A call that producers or workers may make, and not only administrators, can be very
+        # frequent.
         is_open_to_applications = "produce" in scopes or "work" in scopes
         is_routine = is_open_to_applications and not is_always_logged
-        # A call that lost its engine or its client may have been applied, so it does not count as refused.
+        # A call that lost its engine or its client may have been applied, so it does not count as
+        # refused.
         is_refused = request is None or code not in (None, errors.UNAVAILABLE)
-        # Routine and refused calls could flood the log, so each token gets a limited number of lines for them.
+        # Routine and refused calls could flood the log, so each token gets a limited number of
+        # lines for them.
         if (is_routine or is_refused) and not self._admit(token, is_refused=is_refused):
             return
-        fields = {"token": token, "method": method.label, "target": _describe(request), "outcome": outcome}
+        fields = {
+            "token": token,
+            "method": method.label,
+            "target": _describe(request),
+            "outcome": outcome,
+        }
         if user := user_of(metadata):
             fields["unverified_user"] = user
         results = _response_fields(result) if isinstance(result, Message) else {"count": 0}
-        is_bulk = hasattr(request, "page_token")  # Among the audited calls, only bulk actions are paged.
+        is_bulk = hasattr(
+            request, "page_token"
+        )  # Among the audited calls, only bulk actions are paged.
         log.info("audit", **fields, **(results | _flow_fields(flows, is_bulk=is_bulk)))
 
     def flush(self) -> None:
         """Report the lines that were omitted, and start a new window."""
         for (token, is_refused), count in self._limited.items():
             if count > LINES_PER_WINDOW:
-                log.info("audit_omitted", token=token, refused=is_refused, count=count - LINES_PER_WINDOW)
+                log.info(
+                    "audit_omitted", token=token, refused=is_refused, count=count - LINES_PER_WINDOW
+                )
         self._limited.clear()
 
     def _admit(self, token: str, *, is_refused: bool) -> bool:
@@ -142,7 +156,8 @@ def is_exempt_request(request: Any) -> bool:
 def _is_exempt(name: str, request: Any, result: Any) -> bool:
     """Return whether a call needs no audit line. `result` is its response, or the exception that it raised.
 
-    Dry runs, workers' calls, calls that changed nothing, and signals other than approvals are exempt.
+    Dry runs, workers' calls, calls that changed nothing, and signals other than approvals are
+    exempt.
     """
     if is_exempt_request(request):
         return True
@@ -152,7 +167,8 @@ def _is_exempt(name: str, request: Any, result: Any) -> bool:
         return name == "SignalJob" and _outcome(result) != "UNKNOWN"
     if name in _UPSERTS:
         return result.outcome in _UNCHANGED  # type: ignore[attr-defined]
-    # These responses have a flag that says whether the call changed anything. For a signal, the flag is `approval`.
+    # These responses have a flag that says whether the call changed anything. For a signal, the
+    # flag is `approval`.
     return name in _CHANGE_FLAGS and not getattr(result, _CHANGE_FLAGS[name])
 
 
@@ -172,7 +188,11 @@ def _flow_fields(flows: Sequence[JobRef], *, is_bulk: bool) -> dict[str, Any]:
 def _response_fields(response: Message) -> dict[str, Any]:
     """Return the log fields for a response: the number of objects affected, and its job and flow IDs if it has any."""
     values = {field.name: getattr(response, field.name) for field in response.DESCRIPTOR.fields}
-    counts = [value for name, value in values.items() if name.endswith("_count") and name != "skipped_count"]
+    counts = [
+        value
+        for name, value in values.items()
+        if name.endswith("_count") and name != "skipped_count"
+    ]
     named = {name: values[name] for name in ("job_id", "flow_id") if values.get(name)}
     if counts:
         count = sum(counts)
@@ -193,9 +213,13 @@ def _describe(message: Message | None) -> dict[str, Any]:
         elif field.enum_type:
             numbers = [value] if isinstance(value, int) else value[:_MAX_ITEMS]
             names = field.enum_type.values_by_number
-            described[field.name] = ",".join(names[one].name if one in names else str(one) for one in numbers)
+            described[field.name] = ",".join(
+                names[one].name if one in names else str(one) for one in numbers
+            )
         elif isinstance(value, int | float):
             described[field.name] = value
         else:
-            described[field.name] = str(value)[:_MAX_TEXT] if field.name in _IDENTIFIERS else _OMITTED
+            described[field.name] = (
+                str(value)[:_MAX_TEXT] if field.name in _IDENTIFIERS else _OMITTED
+            )
     return described

@@ -129,21 +129,26 @@ class Context:
         self._sessions += 1
         return self._sessions
 
-    async def submit(self, command: Command | DrainWorker, result_type: type[T], source: str = "") -> T:
+    async def submit(
+        self, command: Command | DrainWorker, result_type: type[T], source: str = ""
+    ) -> T:
         """Execute a command in the engine and return its result.
 
         Args:
             command: The command to execute.
             result_type: The type of a successful result.
-            source: The client connection. Connections share the capacity for adds and expensive commands fairly.
+            source: The client connection. Connections share the capacity for adds and expensive
+                commands fairly.
 
         Raises:
-            Rejected: The engine rejected the command, or the connection was lost. After a lost connection, the command
-                may or may not have been executed.
+            Rejected: The engine rejected the command, or the connection was lost. After a lost
+                connection, the command may or may not have been executed.
         """
         try:
             if source and (costs.is_expensive(command) or costs.is_large_add(command)):
-                async with self._expensive_calls.setdefault(source, asyncio.Semaphore(MAX_EXPENSIVE_CALLS)):
+                async with self._expensive_calls.setdefault(
+                    source, asyncio.Semaphore(MAX_EXPENSIVE_CALLS)
+                ):
                     outcome = await self.broker.submit(command, source)
             else:
                 outcome = await self.broker.submit(command, source)
@@ -151,16 +156,19 @@ class Context:
             raise not_ready() from None
         return unwrap(outcome, result_type)
 
-    async def long_poll(self, poll: Coroutine[Any, Any, T], authorize: Callable[[], None] = lambda: None) -> T:
+    async def long_poll(
+        self, poll: Coroutine[Any, Any, T], authorize: Callable[[], None] = lambda: None
+    ) -> T:
         """Await a long poll.
 
         Args:
             poll: The call to the engine.
-            authorize: Raises Rejected if the caller may no longer wait. It is called now and whenever the tokens
-                change. The caller must call it again before it uses the result.
+            authorize: Raises Rejected if the caller may no longer wait. It is called now and
+                whenever the tokens change. The caller must call it again before it uses the result.
 
         Raises:
-            Rejected: The poll was cancelled because the broker is shutting down, or because `authorize` raised.
+            Rejected: The poll was cancelled because the broker is shutting down, or because
+                `authorize` raised.
         """
         task = asyncio.ensure_future(poll)
         self._polls[task] = authorize
@@ -214,7 +222,8 @@ class Call:
     """An RPC in progress.
 
     Attributes:
-        caller: The authenticated client. If the call waits, this is replaced when the tokens file changes.
+        caller: The authenticated client. If the call waits, this is replaced when the tokens file
+            changes.
         scopes: The scopes that can authorize this call.
         deadline_ms: Deadline on the monotonic clock, or None if there is none.
         source: The client connection, or an empty string for an in-process call.
@@ -222,7 +231,15 @@ class Call:
         audited_flows: The flows that the call acts on, or None if the audit log does not need them.
     """
 
-    __slots__ = ("_authenticator", "audited_flows", "caller", "deadline_ms", "scopes", "source", "user")
+    __slots__ = (
+        "_authenticator",
+        "audited_flows",
+        "caller",
+        "deadline_ms",
+        "scopes",
+        "source",
+        "user",
+    )
 
     def __init__(
         self,

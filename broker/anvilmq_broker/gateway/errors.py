@@ -20,8 +20,8 @@ class Rejected(Exception):
 def drop_tracebacks(error: BaseException | None) -> None:
     """Detach an exception and its causes from their stack frames, which reference the request.
 
-    Exceptions often end up in reference cycles. The cycle collector is triggered by object counts rather than bytes, so
-    it would let gigabytes of rejected requests accumulate.
+    Exceptions often end up in reference cycles. The cycle collector is triggered by object counts
+    rather than bytes, so it would let gigabytes of rejected requests accumulate.
     """
     while error is not None:
         cause = error.__context__
@@ -49,14 +49,22 @@ def required(field: str) -> Rejected:
     return invalid(field, "is required")
 
 
-def payload_too_large(field: str, size: int, limit: int, remedy: str = "reduce its size") -> Rejected:
+def payload_too_large(
+    field: str, size: int, limit: int, remedy: str = "reduce its size"
+) -> Rejected:
     """Build the error for a value that exceeds its limit in bytes."""
     message = f"{field}: {size} bytes exceeds the limit of {limit} bytes; {remedy}"
-    return Rejected(Rejection("PAYLOAD_TOO_LARGE", message, field, {"size": str(size), "limit": str(limit)}))
+    return Rejected(
+        Rejection("PAYLOAD_TOO_LARGE", message, field, {"size": str(size), "limit": str(limit)})
+    )
 
 
 def batch_too_large(
-    field: str, size: int, limit: int, unit: str = "items", remedy: str = "send several smaller batches"
+    field: str,
+    size: int,
+    limit: int,
+    unit: str = "items",
+    remedy: str = "send several smaller batches",
 ) -> Rejected:
     """Build the error for an oversized batch. `unit` is "items" or "bytes"."""
     message = f"{field}: {size} {unit} exceeds the limit of {limit} {unit}; {remedy}"
@@ -73,7 +81,8 @@ def malformed(method: str) -> Rejected:
     """Build the error for a request that is not valid protobuf."""
     return Rejected(
         Rejection(
-            "MALFORMED_MESSAGE", f"cannot decode the {method} request; check that the client uses the anvilmq.v1 protos"
+            "MALFORMED_MESSAGE",
+            f"cannot decode the {method} request; check that the client uses the anvilmq.v1 protos",
         )
     )
 
@@ -126,13 +135,20 @@ def scope_missing(token_name: str, scopes: Iterable[str], queue: str) -> Rejecte
 def token_missing() -> Rejected:
     """Build the error for a request without a bearer token."""
     return Rejected(
-        Rejection("TOKEN_MISSING", "the request has no token; send the metadata 'authorization: Bearer <token>'")
+        Rejection(
+            "TOKEN_MISSING",
+            "the request has no token; send the metadata 'authorization: Bearer <token>'",
+        )
     )
 
 
 def token_invalid() -> Rejected:
     """Build the error for an unknown or revoked token."""
-    return Rejected(Rejection("TOKEN_INVALID", "the token is not valid; check it against the broker's tokens file"))
+    return Rejected(
+        Rejection(
+            "TOKEN_INVALID", "the token is not valid; check it against the broker's tokens file"
+        )
+    )
 
 
 def page_token_invalid() -> Rejected:
@@ -143,7 +159,9 @@ def page_token_invalid() -> Rejected:
 
 def not_ready() -> Rejected:
     """Build the error for a disconnected engine. A write that was in flight may or may not have been applied."""
-    return Rejected(Rejection("NOT_READY", "the broker is not ready; retry shortly", retry_after_ms=200))
+    return Rejected(
+        Rejection("NOT_READY", "the broker is not ready; retry shortly", retry_after_ms=200)
+    )
 
 
 def overloaded() -> Rejected:
@@ -153,9 +171,15 @@ def overloaded() -> Rejected:
 
 def low_memory() -> Rejected:
     """Build the error for a call that was ended to save memory. Earlier messages on a stream may have been applied."""
-    return Rejected(Rejection("NOT_READY", "the broker is low on memory; retry shortly", retry_after_ms=200))
+    return Rejected(
+        Rejection("NOT_READY", "the broker is low on memory; retry shortly", retry_after_ms=200)
+    )
 
 
 def draining() -> Rejected:
     """Build the error for a broker that is shutting down."""
-    return Rejected(Rejection("DRAINING", "the broker is shutting down; reconnect and retry", retry_after_ms=1_000))
+    return Rejected(
+        Rejection(
+            "DRAINING", "the broker is shutting down; reconnect and retry", retry_after_ms=1_000
+        )
+    )

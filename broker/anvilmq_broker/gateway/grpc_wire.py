@@ -28,12 +28,24 @@ class GrpcWire:
         context: The call.
         intake: The gateway's read scheduler.
         lane: The class of the RPC.
-        read_only: Whether a response may be replaced by an error, because the client can request it again.
+        read_only: Whether a response may be replaced by an error, because the client can request it
+            again.
     """
 
-    __slots__ = ("_context", "_expect_large", "_intake", "_lane", "_read_only", "_unread", "on_response", "source")
+    __slots__ = (
+        "_context",
+        "_expect_large",
+        "_intake",
+        "_lane",
+        "_read_only",
+        "_unread",
+        "on_response",
+        "source",
+    )
 
-    def __init__(self, context: Context, intake: Intake, lane: Lane, *, read_only: bool = False) -> None:
+    def __init__(
+        self, context: Context, intake: Intake, lane: Lane, *, read_only: bool = False
+    ) -> None:
         self._context = context
         self._intake = intake
         self._lane = lane
@@ -58,8 +70,8 @@ class GrpcWire:
     async def send_headers(self) -> None:
         """Send the initial metadata before any message.
 
-        If it were sent with the first message and the call ended while that message was in flight, gRPC would send it
-        twice and fail to deliver the status.
+        If it were sent with the first message and the call ended while that message was in flight,
+        gRPC would send it twice and fail to deliver the status.
         """
         try:
             await self._context.send_initial_metadata(())
@@ -67,8 +79,9 @@ class GrpcWire:
             raise Broken from error
 
     async def read(self) -> bytes | None:
-        # `Intake.read` holds one of a limited number of read slots while it waits, so idle streams could use them all.
-        # Take a slot only when a large message is likely: on the first read, and after another large message.
+        # `Intake.read` holds one of a limited number of read slots while it waits, so idle streams
+        # could use them all. Take a slot only when a large message is likely: on the first read,
+        # and after another large message.
         try:
             if self._expect_large:
                 message = await self._intake.read(self._receive, self._lane, self.source)
@@ -92,7 +105,8 @@ class GrpcWire:
     async def read_query(self) -> bytes:
         """Read the only request of a call, and wait for capacity to send a large response."""
         request = await self.read_request()
-        # Large requests skip the wait, because they would hold memory during it. The request budget limits them.
+        # Large requests skip the wait, because they would hold memory during it. The request budget
+        # limits them.
         if len(request) <= SMALL_REQUEST_BYTES:
             self.on_response = await self._intake.reserve_response(self.source)
         return request
@@ -137,10 +151,13 @@ class GrpcWire:
         return result
 
 
-def _advance(read: Coroutine[Any, None, object], result: asyncio.Future[bytes | None], _done: object = None) -> None:
+def _advance(
+    read: Coroutine[Any, None, object], result: asyncio.Future[bytes | None], _done: object = None
+) -> None:
     """Run a read to its end, even if `result` is cancelled.
 
-    gRPC leaks the message if a read is cancelled. `asyncio.shield` would prevent that too, but needs a task per read.
+    gRPC leaks the message if a read is cancelled. `asyncio.shield` would prevent that too, but
+    needs a task per read.
     """
     try:
         read.send(None).add_done_callback(partial(_advance, read, result))

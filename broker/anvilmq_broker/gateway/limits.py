@@ -92,5 +92,8 @@ class Limits(msgspec.Struct, frozen=True):
     def extra_flow_bytes(self) -> int:
         """The additional memory that the largest AddFlowBulk request needs if the flow limits have been raised."""
         default = Limits()
-        extra_jobs = self.max_flow_bulk * self.max_flow_nodes - default.max_flow_bulk * default.max_flow_nodes
+        extra_jobs = (
+            self.max_flow_bulk * self.max_flow_nodes
+            - default.max_flow_bulk * default.max_flow_nodes
+        )
         return min(max(0, extra_jobs) * 2 * KIB, 4096 * MIB)

@@ -39,7 +39,8 @@ MONITOR_INTERVAL_S: Final = 1.0
 MAX_DISCONNECTED_S: Final = 10.0
 """A replica's gateway restarts after this long without a leader, so that its clients move to another replica.
 
-Failing the readiness probe is not enough, because a Kubernetes Service does not close established connections.
+Failing the readiness probe is not enough, because a Kubernetes Service does not close established
+connections.
 """
 GC_YOUNG: Final = 50_000
 """Net number of allocations that triggers a garbage collection of the youngest generation."""
@@ -48,8 +49,8 @@ GC_YOUNG: Final = 50_000
 class Config(msgspec.Struct, frozen=True):
     """Startup configuration of a gateway.
 
-    Authentication is disabled if `tokens_file` is None. `grace_ms` is the shutdown grace period when the gateway itself
-    receives SIGTERM.
+    Authentication is disabled if `tokens_file` is None. `grace_ms` is the shutdown grace period
+    when the gateway itself receives SIGTERM.
     """
 
     index: int
@@ -75,8 +76,8 @@ def run(config: Config, reporter: Reporter) -> int:
         BindFailed: The gRPC address is unavailable.
     """
     process = Process(config, reporter, SystemClock())
-    # Requests allocate many short-lived objects but few cycles, so collect rarely and skip the objects created at
-    # startup.
+    # Requests allocate many short-lived objects but few cycles, so collect rarely and skip the
+    # objects created at startup.
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_YOUNG, 20, 100)
@@ -109,17 +110,25 @@ class Process:
         self._authenticator: Authenticator = (
             TokensFile(config.tokens_file, self._files) if config.tokens_file else Open()
         )
-        self._gateway = Gateway(self._context, self._authenticator, self._telemetry, audits=config.audits)
+        self._gateway = Gateway(
+            self._context, self._authenticator, self._telemetry, audits=config.audits
+        )
         self._server = Server(self._gateway, config.binding, self._files)
         self._stop_ms: asyncio.Future[int] | None = None
         self._writing = False
-        self._connector = Connector(config.engine_socket, config.link_credentials, self._report_link_error)
+        self._connector = Connector(
+            config.engine_socket, config.link_credentials, self._report_link_error
+        )
         self._exit_code = 0
 
     def snapshot(self) -> Snapshot:
         """Return the current metrics."""
         process = self._telemetry.process
-        return self._telemetry.snapshot() + self._files.snapshot(process) + self._connections.snapshot(process)
+        return (
+            self._telemetry.snapshot()
+            + self._files.snapshot(process)
+            + self._connections.snapshot(process)
+        )
 
     def stop(self, grace_ms: int) -> None:
         """Begin shutting down. The grace period is 0 if the supervisor has exited."""
@@ -137,7 +146,8 @@ class Process:
         self._reporter.serve(self)
         loop.add_reader(self._reporter.fileno(), self._from_supervisor)
         loop.add_signal_handler(signal.SIGTERM, self.stop, self._config.grace_ms)
-        # Ctrl-C signals the whole process group. Ignore it, because the supervisor controls the shutdown order.
+        # Ctrl-C signals the whole process group. Ignore it, because the supervisor controls the
+        # shutdown order.
         loop.add_signal_handler(signal.SIGINT, lambda: None)
         watchdog = Watchdog(self._context.usage, await self._server.start())
         watchdog.start()
@@ -150,7 +160,8 @@ class Process:
                 if task.done():
                     task.result()
             await self._shut_down(self._stop_ms.result())
-            # Calls can still be cleaning up, for example by requeuing unsent jobs. Exiting now would cancel them.
+            # Calls can still be cleaning up, for example by requeuing unsent jobs. Exiting now
+            # would cancel them.
             if calls := asyncio.all_tasks() - {asyncio.current_task(), *tasks}:
                 await asyncio.wait(calls, timeout=CLEANUP_S)
         finally:
@@ -183,7 +194,10 @@ class Process:
 
     def _release_clients(self) -> None:
         if self._config.link_credentials is not None:
-            log.warning("clients_disconnected", text="the leader is unavailable, so this gateway is restarting")
+            log.warning(
+                "clients_disconnected",
+                text="the leader is unavailable, so this gateway is restarting",
+            )
             self._exit_code = EXIT_RESTART
             self.stop(1_000)
 

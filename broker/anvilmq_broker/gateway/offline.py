@@ -1,6 +1,7 @@
 """Checks definitions with the code that stores them, as a broker with default limits would.
 
-Every function raises Rejected for an invalid definition. Templates need none of the broker's optional dependencies.
+Every function raises Rejected for an invalid definition. Templates need none of the broker's
+optional dependencies.
 """
 
 from __future__ import annotations
@@ -40,7 +41,11 @@ def render_template(message: FlowTemplate, parameters_json: str, at_ms: int) -> 
     """Return the flow that a dry run of the template would create at a time."""
     stored = template.Template(message.name, check_template(message), "", 0, 0)
     parameters_json = parse_parameters(parameters_json, "parameters_json")
-    nodes = _unwrap(template.render(stored, parameters_json, template.Run(template.DRY_RUN, at_ms), store_limits.NONE))
+    nodes = _unwrap(
+        template.render(
+            stored, parameters_json, template.Run(template.DRY_RUN, at_ms), store_limits.NONE
+        )
+    )
     return template_tree_message([graph.to_source(node) for node in nodes])
 
 

@@ -56,7 +56,9 @@ class Pages:
         for field in ("page_token", "page_size", "limit", "scan_limit", "skip"):
             if field in request.DESCRIPTOR.fields_by_name:
                 scope.ClearField(field)
-        listing = msgspec.msgpack.encode((request.DESCRIPTOR.full_name, scope.SerializeToString(deterministic=True)))
+        listing = msgspec.msgpack.encode(
+            (request.DESCRIPTOR.full_name, scope.SerializeToString(deterministic=True))
+        )
         # msgpack is self-delimiting, so the concatenation is unambiguous.
         text = listing + position
         return hmac.digest(self._key, text, hashlib.sha256)[:_MAC_BYTES]

@@ -13,7 +13,8 @@ from anvilmq_broker.gateway.methods import SERVICES
 from anvilmq_broker.gateway.streams.wire import Wire
 
 PATHS: Final = tuple(
-    f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo" for version in ("v1", "v1alpha")
+    f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
+    for version in ("v1", "v1alpha")
 )
 """The library implements only v1alpha, but both versions have the same wire format."""
 

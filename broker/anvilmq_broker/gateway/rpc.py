@@ -1,6 +1,7 @@
 """Dispatches RPCs: authenticates the caller, parses the request, runs the handler and translates errors.
 
-This module works on bytes and does not import grpc, so the gRPC server and the in-process broker share it.
+This module works on bytes and does not import grpc, so the gRPC server and the in-process broker
+share it.
 """
 
 from __future__ import annotations
@@ -155,7 +156,9 @@ _CHECKED_BY_ITEM: Final = frozenset(
         "/anvilmq.v1.WorkerService/RenewLeases",
     }
 )
-_FLOWS_ADDED_BY: Final = frozenset({"FlowService/AddFlow", "FlowService/AddFlowBulk", "FlowService/AddFlowMerge"})
+_FLOWS_ADDED_BY: Final = frozenset(
+    {"FlowService/AddFlow", "FlowService/AddFlowBulk", "FlowService/AddFlowMerge"}
+)
 _CANCELLED: Final = 1
 
 
@@ -174,7 +177,12 @@ class Gateway:
     """Handles all RPCs of one gateway process."""
 
     def __init__(
-        self, context: Context, authenticator: Authenticator, telemetry: Telemetry, *, audits: bool = False
+        self,
+        context: Context,
+        authenticator: Authenticator,
+        telemetry: Telemetry,
+        *,
+        audits: bool = False,
     ) -> None:
         self.context = context
         self.telemetry = telemetry
@@ -198,7 +206,8 @@ class Gateway:
 
         Args:
             path: The gRPC path, which must be a key of METHODS.
-            data: The encoded request, or a function that reads it once the caller has been authenticated.
+            data: The encoded request, or a function that reads it once the caller has been
+                authenticated.
             metadata: Request metadata with lowercase keys.
             timeout_s: Time until the client's deadline, or None if there is none.
             source: Identifies the client connection.
@@ -220,7 +229,8 @@ class Gateway:
                 caller = self._admit(metadata)
                 if not isinstance(data, bytes):
                     data = await data()
-                    # The client decides when to send its request, so its token may have changed in the meantime.
+                    # The client decides when to send its request, so its token may have changed in
+                    # the meantime.
                     caller = self._authenticator.current(caller) or self._admit(metadata)
                 size = self._budget.take(method, data, source)
                 request = _parse(method, data)
@@ -230,7 +240,13 @@ class Gateway:
                 # The handlers of the other RPCs validate each item of the request themselves.
                 if path not in _CHECKED_BY_ITEM:
                     validate.message(request)
-                call = Call(caller, access.scopes_of(rule, request), deadline_ms, source, self._authenticator)
+                call = Call(
+                    caller,
+                    access.scopes_of(rule, request),
+                    deadline_ms,
+                    source,
+                    self._authenticator,
+                )
                 call.user = audit.user_of(metadata)
                 if path in self._audited and not audit.is_exempt_request(request):
                     call.audited_flows = flows
@@ -246,7 +262,9 @@ class Gateway:
                 self._audit.record(method, metadata, caller, request, response, flows)
             return response.SerializeToString()
 
-    async def stream(self, path: str, wire: Wire, metadata: Mapping[str, str], source: str = "") -> None:
+    async def stream(
+        self, path: str, wire: Wire, metadata: Mapping[str, str], source: str = ""
+    ) -> None:
         """Serve a streaming call until it finishes.
 
         Raises:
@@ -336,7 +354,8 @@ class Gateway:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
             elif not task.cancelled():
-                # A disconnect can fail a write and cancel the call together. asyncio would log the unread error.
+                # A disconnect can fail a write and cancel the call together. asyncio would log the
+                # unread error.
                 task.exception()
 
     @staticmethod
@@ -371,7 +390,11 @@ class Gateway:
         finally:
             if started_ms is None:
                 self.telemetry.stream_closed(method.label)
-            seconds = None if started_ms is None else (self.context.clock.monotonic_ms() - started_ms) / 1_000
+            seconds = (
+                None
+                if started_ms is None
+                else (self.context.clock.monotonic_ms() - started_ms) / 1_000
+            )
             self.telemetry.ended(method.label, code, seconds)
 
     def _record_rejection(self, method: Method, failure: status.Failure) -> None:

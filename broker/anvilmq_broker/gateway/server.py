@@ -54,7 +54,8 @@ OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
     ("grpc.so_reuseport", 1),
     ("grpc.max_receive_message_length", limits.MAX_MESSAGE_BYTES),
     ("grpc.max_send_message_length", limits.MAX_MESSAGE_BYTES),
-    # With probing, gRPC raises the flow control window and buffers megabytes for each call that is not being read.
+    # With probing, gRPC raises the flow control window and buffers megabytes for each call that is
+    # not being read.
     ("grpc.http2.bdp_probe", 0),
     ("grpc.http2.lookahead_bytes", 256 * limits.KIB),
     # Clients ping every 10 seconds, even when idle, to detect a dead node.
@@ -63,19 +64,27 @@ OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
     ("grpc.http2.max_ping_strikes", 0),
     ("grpc.keepalive_permit_without_calls", 1),
 )
-# gRPC applies the last of these, one minute by default, while TCP still acknowledges the unanswered ping.
-_KEEPALIVE_OPTIONS: Final = ("grpc.keepalive_time_ms", "grpc.keepalive_timeout_ms", "grpc.http2.ping_timeout_ms")
+# gRPC applies the last of these, one minute by default, while TCP still acknowledges the unanswered
+# ping.
+_KEEPALIVE_OPTIONS: Final = (
+    "grpc.keepalive_time_ms",
+    "grpc.keepalive_timeout_ms",
+    "grpc.http2.ping_timeout_ms",
+)
 
 
 def _capacity_options(usage: Usage) -> tuple[tuple[str, int], ...]:
     return (
         ("grpc.max_allowed_incoming_connections", usage.max_connections),
-        # Further calls on a connection wait at the client. This is above the limit on long polls, so that they cannot
-        # block the connection, and below the limit on all calls, so that one client's burst is not rejected.
+        # Further calls on a connection wait at the client. This is above the limit on long polls,
+        # so that they cannot block the connection, and below the limit on all calls, so that one
+        # client's burst is not rejected.
         ("grpc.max_concurrent_streams", usage.max_calls * 7 // 8),
-        # Otherwise gRPC also counts finished calls until they are freed, and refuses calls that are within the limit.
+        # Otherwise gRPC also counts finished calls until they are freed, and refuses calls that are
+        # within the limit.
         ("grpc.http.overload_protection", 0),
-        # gRPC cancels calls without an error message if this many are waiting for their handler to start.
+        # gRPC cancels calls without an error message if this many are waiting for their handler to
+        # start.
         ("grpc.server.max_pending_requests", usage.max_calls),
         ("grpc.server.max_pending_requests_hard_limit", usage.max_calls),
     )
@@ -104,7 +113,9 @@ class BindFailed(Exception):
 class Server:
     """Serves a gateway over gRPC."""
 
-    def __init__(self, gateway: Gateway, binding: Binding, reloaded: ReloadedFiles | None = None) -> None:
+    def __init__(
+        self, gateway: Gateway, binding: Binding, reloaded: ReloadedFiles | None = None
+    ) -> None:
         self._gateway = gateway
         self._reloaded = reloaded
         self._binding = binding
@@ -120,9 +131,14 @@ class Server:
             TlsInvalid: The TLS files cannot be loaded.
         """
         keepalive = tuple((name, self._binding.keepalive_ms) for name in _KEEPALIVE_OPTIONS)
-        server = grpc.aio.server(options=OPTIONS + keepalive + _capacity_options(self._intake.usage))
+        server = grpc.aio.server(
+            options=OPTIONS + keepalive + _capacity_options(self._intake.usage)
+        )
         server.add_generic_rpc_handlers(
-            (_Handlers(self._gateway, self._intake, self._binding), _health_handlers(self._health, self._intake))
+            (
+                _Handlers(self._gateway, self._intake, self._binding),
+                _health_handlers(self._health, self._intake),
+            )
         )
         port = self._bind(server)
         await self._health.set("", _SERVING)
@@ -142,7 +158,8 @@ class Server:
         if server is None:
             return
         await self.serving(False)
-        # The server stops accepting connections immediately. The grace period applies to calls in progress.
+        # The server stops accepting connections immediately. The grace period applies to calls in
+        # progress.
         stopped = asyncio.ensure_future(server.stop(grace_s))
         await self._gateway.drain(int(min(STREAMS_END_MS, grace_s * 1_000)))
         await stopped
@@ -161,7 +178,9 @@ class _Handlers(grpc.GenericRpcHandler):
     """Routes each RPC to the gateway."""
 
     def __init__(self, gateway: Gateway, intake: Intake, binding: Binding) -> None:
-        self._by_path = {path: _handler(gateway, intake, method) for path, method in METHODS.items()}
+        self._by_path = {
+            path: _handler(gateway, intake, method) for path, method in METHODS.items()
+        }
         if binding.reflection:
             self._by_path |= dict.fromkeys(reflection.PATHS, _reflection_handler(gateway, intake))
 
@@ -173,8 +192,8 @@ class _Handlers(grpc.GenericRpcHandler):
 def _handler(gateway: Gateway, intake: Intake, method: Method) -> Any:
     """Build a handler that receives raw bytes, so that the gateway can report a malformed request properly.
 
-    Every RPC is registered as client-streaming, which is the same on the wire. Otherwise gRPC would buffer the whole
-    request before the handler could authenticate or delay it.
+    Every RPC is registered as client-streaming, which is the same on the wire. Otherwise gRPC would
+    buffer the whole request before the handler could authenticate or delay it.
     """
     path, lane = method.path, _LANES.get(method.label, Lane.OTHER)
     name = path.rpartition("/")[2]
@@ -186,7 +205,9 @@ def _handler(gateway: Gateway, intake: Intake, method: Method) -> Any:
         try:
             wire.admit(long_lived=name in _LONG_POLLS)
             return wire.respond(
-                await gateway.unary(path, read, _metadata(context), context.time_remaining(), wire.source)
+                await gateway.unary(
+                    path, read, _metadata(context), context.time_remaining(), wire.source
+                )
             )
         except (Failure, Rejected) as error:
             await _abort(context, error)
@@ -233,7 +254,9 @@ def _reflection_handler(gateway: Gateway, intake: Intake) -> Any:
 def _health_handlers(servicer: Any, intake: Intake) -> grpc.GenericRpcHandler:
     """Wrap the standard health service, which would return UNKNOWN and log a traceback for a malformed request."""
 
-    def parsed(handler: Callable[..., Awaitable[Any]], label: str) -> Callable[[Requests, Any], Awaitable[Any]]:
+    def parsed(
+        handler: Callable[..., Awaitable[Any]], label: str
+    ) -> Callable[[Requests, Any], Awaitable[Any]]:
         async def call(_requests: Requests, context: Any) -> Any:
             try:
                 wire = GrpcWire(context, intake, Lane.HEALTH)
@@ -254,11 +277,14 @@ def _health_handlers(servicer: Any, intake: Intake) -> grpc.GenericRpcHandler:
     watch: Any = grpc.stream_stream_rpc_method_handler(
         parsed(servicer.Watch, "Health/Watch"), response_serializer=serialize
     )
-    return grpc.method_handlers_generic_handler(health.SERVICE_NAME, {"Check": check, "Watch": watch})
+    return grpc.method_handlers_generic_handler(
+        health.SERVICE_NAME, {"Check": check, "Watch": watch}
+    )
 
 
 def _parse_health_request(data: bytes, label: str) -> health_pb2.HealthCheckRequest:
-    # Limit the size, because health checks are unauthenticated and each open Watch call holds its request in memory.
+    # Limit the size, because health checks are unauthenticated and each open Watch call holds its
+    # request in memory.
     if len(data) > limits.KIB:
         raise malformed(label)
     try:
@@ -268,14 +294,17 @@ def _parse_health_request(data: bytes, label: str) -> health_pb2.HealthCheckRequ
 
 
 def _metadata(context: Context) -> dict[str, str]:
-    return {key: value for key, value in context.invocation_metadata() or () if isinstance(value, str)}
+    return {
+        key: value for key, value in context.invocation_metadata() or () if isinstance(value, str)
+    }
 
 
 async def _abort(context: Context, cause: Failure | Rejected) -> NoReturn:
     """End the call with an error status.
 
-    gRPC keeps the abort exception in a reference cycle with the call, which owns any partly received message. The cycle
-    is broken when the call's task finishes, so that this memory does not wait for the garbage collector.
+    gRPC keeps the abort exception in a reference cycle with the call, which owns any partly
+    received message. The cycle is broken when the call's task finishes, so that this memory does
+    not wait for the garbage collector.
     """
     drop_tracebacks(cause)
     failure = cause if isinstance(cause, Failure) else status.failure(cause.rejection)

@@ -21,8 +21,8 @@ from anvilmq_proto.v1 import types_pb2
 DOMAIN: Final = "anvilmq.io"
 INTERNAL: Final = 13
 DEFAULT_RETRY_MS: Final = 1_000
-# gRPC clients may replace a status whose trailers exceed 8 KiB with RESOURCE_EXHAUSTED. The message appears in the
-# trailers three times, one of them percent-encoded.
+# gRPC clients may replace a status whose trailers exceed 8 KiB with RESOURCE_EXHAUSTED. The message
+# appears in the trailers three times, one of them percent-encoded.
 MAX_MESSAGE_BYTES: Final = 1_024
 MAX_DETAIL_BYTES: Final = 512
 _WITH_FIELD: Final = frozenset({INVALID_ARGUMENT, UNIMPLEMENTED})
@@ -70,7 +70,9 @@ def to_status(rejection: Rejection, *, index: int | None = None) -> status_pb2.S
         metadata["field"] = rejection.field
     if index is not None:
         metadata["index"] = str(index)
-    status.details.add().Pack(error_details_pb2.ErrorInfo(reason=rejection.reason, domain=DOMAIN, metadata=metadata))
+    status.details.add().Pack(
+        error_details_pb2.ErrorInfo(reason=rejection.reason, domain=DOMAIN, metadata=metadata)
+    )
     if rejection.field and code == INVALID_ARGUMENT:
         violation = error_details_pb2.BadRequest.FieldViolation(
             field=rejection.field, description=rejection.message, reason=rejection.reason
@@ -96,7 +98,9 @@ def reason_of(failure: Failure) -> str:
 
 def internal() -> Failure:
     """Build the failure for an unexpected exception. Its details are logged but not sent to the client."""
-    return Failure(status_pb2.Status(code=INTERNAL, message="internal error; see the broker log for details"))
+    return Failure(
+        status_pb2.Status(code=INTERNAL, message="internal error; see the broker log for details")
+    )
 
 
 def item_error(rejection: Rejection, index: int) -> types_pb2.ItemError:
@@ -125,7 +129,9 @@ def _bounded(rejection: Rejection) -> Rejection:
         rejection,
         message=_shorten(rejection.message, MAX_MESSAGE_BYTES),
         field=_shorten(rejection.field, MAX_DETAIL_BYTES),
-        metadata={key: _shorten(value, MAX_DETAIL_BYTES) for key, value in rejection.metadata.items()},
+        metadata={
+            key: _shorten(value, MAX_DETAIL_BYTES) for key, value in rejection.metadata.items()
+        },
     )
 
 

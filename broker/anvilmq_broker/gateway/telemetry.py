@@ -14,26 +14,38 @@ class Telemetry:
     def __init__(self, process: str) -> None:
         self.process: Final = process
         self._requests = Counter(
-            "anvilmq_rpc_requests_total", "Finished RPCs, by gRPC status code.", "method", "code", "process"
+            "anvilmq_rpc_requests_total",
+            "Finished RPCs, by gRPC status code.",
+            "method",
+            "code",
+            "process",
         )
-        self._seconds = Histogram("anvilmq_rpc_seconds", "Duration of unary RPCs.", "method", "process")
+        self._seconds = Histogram(
+            "anvilmq_rpc_seconds", "Duration of unary RPCs.", "method", "process"
+        )
         self._streams = Gauge("anvilmq_rpc_streams", "Open streaming RPCs.", "method", "process")
         self._dropped = Counter(
             "anvilmq_reports_dropped_total",
             "Progress updates and log messages from workers that were dropped because they were invalid.",
             "process",
         )
-        self._events = Counter("anvilmq_events_sent_total", "Events sent to clients on WatchEvents streams.", "process")
+        self._events = Counter(
+            "anvilmq_events_sent_total", "Events sent to clients on WatchEvents streams.", "process"
+        )
         self._gaps = Counter(
             "anvilmq_event_gaps_total",
             "Number of times that a client watching events missed some because they were no longer stored.",
             "process",
         )
         self._flows_rejected = Counter(
-            "anvilmq_flows_rejected_total", "Rejected AddFlow, AddFlowBulk and AddFlowMerge calls.", "reason"
+            "anvilmq_flows_rejected_total",
+            "Rejected AddFlow, AddFlowBulk and AddFlowMerge calls.",
+            "reason",
         )
         self._lag = Histogram(
-            "anvilmq_loop_lag_seconds", "Event loop lag, measured as the delay of a timer.", "process"
+            "anvilmq_loop_lag_seconds",
+            "Event loop lag, measured as the delay of a timer.",
+            "process",
         )
         for counter in (self._dropped, self._events, self._gaps):
             counter.add((process,), 0)

@@ -1,6 +1,7 @@
 """Validators for individual fields.
 
-A validator takes a value and the path of its field. It returns the value, or raises Rejected with that path.
+A validator takes a value and the path of its field. It returns the value, or raises Rejected with
+that path.
 """
 
 from __future__ import annotations
@@ -165,9 +166,15 @@ def labels(entries: Mapping[str, str], field: str = "labels") -> dict[str, str]:
     for key_, value in validated.items():
         _entry_text(key_, value, field)
         if not 1 <= byte_length(key_) <= limits.MAX_LABEL_KEY_BYTES:
-            raise invalid(f"{field}.{key_[:80]}", f"label keys must be 1 to {limits.MAX_LABEL_KEY_BYTES} bytes")
+            raise invalid(
+                f"{field}.{key_[:80]}",
+                f"label keys must be 1 to {limits.MAX_LABEL_KEY_BYTES} bytes",
+            )
         if byte_length(value) > limits.MAX_LABEL_VALUE_BYTES:
-            raise invalid(f"{field}.{key_}", f"label values must be at most {limits.MAX_LABEL_VALUE_BYTES} bytes")
+            raise invalid(
+                f"{field}.{key_}",
+                f"label values must be at most {limits.MAX_LABEL_VALUE_BYTES} bytes",
+            )
     return validated
 
 
@@ -187,7 +194,9 @@ def page_size(value: int) -> int:
     return min(value or limits.DEFAULT_PAGE_SIZE, limits.MAX_PAGE_SIZE)
 
 
-def batch(size: int, field: str, limit: int, error: Callable[[str, int, int], Rejected] = batch_too_large) -> None:
+def batch(
+    size: int, field: str, limit: int, error: Callable[[str, int, int], Rejected] = batch_too_large
+) -> None:
     """Require between 1 and `limit` entries. `error` builds the exception for a list that is too long."""
     if not size:
         raise invalid(field, "must have at least one entry")

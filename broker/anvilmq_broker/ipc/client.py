@@ -1,6 +1,7 @@
 """The client that a gateway uses to call the engine.
 
-Calls are multiplexed over one connection. All calls from one event loop iteration are sent in a single write.
+Calls are multiplexed over one connection. All calls from one event loop iteration are sent in a
+single write.
 """
 
 from __future__ import annotations
@@ -45,7 +46,9 @@ class _Call:
 
     __slots__ = ("future", "number", "repeatable", "size", "source")
 
-    def __init__(self, number: int, future: asyncio.Future[link.Reply], *, repeatable: bool) -> None:
+    def __init__(
+        self, number: int, future: asyncio.Future[link.Reply], *, repeatable: bool
+    ) -> None:
         self.number, self.future, self.repeatable = number, future, repeatable
         self.size = 0
         self.source: str | None = None
@@ -106,7 +109,9 @@ class FramedBroker:
         """Send a message and return its call. If it cannot be sent, the call's future is already resolved."""
         number, self._next_call = self._next_call, self._next_call + 1
         future: asyncio.Future[link.Reply] = self._loop.create_future()
-        call = _Call(number, future, repeatable=isinstance(message, Claim) and bool(message.claim_id))
+        call = _Call(
+            number, future, repeatable=isinstance(message, Claim) and bool(message.claim_id)
+        )
         if self.lost.done():
             future.set_exception(link.EngineLost("lost the connection to the engine"))
             return call
@@ -114,12 +119,19 @@ class FramedBroker:
             frame = link.encode(number, message)
         except link.FrameTooLarge as error:
             detail = f"{error}; send a smaller batch"
-            future.set_result(errors.Rejection("BATCH_TOO_LARGE", detail, metadata={"unit": "bytes"}))
+            future.set_result(
+                errors.Rejection("BATCH_TOO_LARGE", detail, metadata={"unit": "bytes"})
+            )
             return call
         kind, size = type(message), len(frame)
         is_add = kind in _ADDING
-        if not is_add and size > link.MAX_IN_FLIGHT_BYTES // 4 and self._large_call not in self._calls:
-            # One large request, such as a template, is not counted. It would lock out every claim and query.
+        if (
+            not is_add
+            and size > link.MAX_IN_FLIGHT_BYTES // 4
+            and self._large_call not in self._calls
+        ):
+            # One large request, such as a template, is not counted. It would lock out every claim
+            # and query.
             self._large_call, size = number, 0
         if kind not in _NEVER_REJECTED and not (
             self._adds.admits(source, size) if is_add else self._has_capacity(size)
@@ -144,7 +156,8 @@ class FramedBroker:
             if call.number in self._calls:
                 self._write(link.encode(0, link.Forget(call.number)))
             elif future.done() and not future.cancelled() and future.exception() is None:
-                # The response arrived together with the cancellation, so the caller will never see it.
+                # The response arrived together with the cancellation, so the caller will never see
+                # it.
                 self._discard_response(call, future.result())
             raise
 
@@ -214,8 +227,8 @@ class FramedBroker:
     def _discard_response(self, call: _Call, reply: link.Reply) -> None:
         """Requeue the jobs of a claim whose caller has cancelled.
 
-        Claims with a client-supplied ID are left alone. A retry receives the same jobs, possibly through another
-        gateway, and requeuing them would race with it.
+        Claims with a client-supplied ID are left alone. A retry receives the same jobs, possibly
+        through another gateway, and requeuing them would race with it.
         """
         if isinstance(reply, Claimed) and reply.deliveries and not call.repeatable:
             self._requeue(0, reply.deliveries)
@@ -226,7 +239,9 @@ class FramedBroker:
 
     def _on_hello(self, hello: link.Hello) -> None:
         if hello.schema_hash != link.schema_hash():
-            self._fail_handshake(link.BuildMismatch("the engine is from a different build; restart the whole broker"))
+            self._fail_handshake(
+                link.BuildMismatch("the engine is from a different build; restart the whole broker")
+            )
             self._drop()
         elif not self._handshake.done():
             self.hello = hello
@@ -242,13 +257,16 @@ class FramedBroker:
             return
         self.lost.set_result(None)
         self._fail_handshake(link.EngineLost("the engine closed the connection"))
-        # Mark the exception as retrieved, so that asyncio does not log it if no task awaits the handshake.
+        # Mark the exception as retrieved, so that asyncio does not log it if no task awaits the
+        # handshake.
         if not self._handshake.cancelled():
             self._handshake.exception()
         calls, self._calls = self._calls, {}
         for call in calls.values():
             if not call.future.done():
-                call.future.set_exception(link.EngineLost("lost the connection to the engine; the outcome is unknown"))
+                call.future.set_exception(
+                    link.EngineLost("lost the connection to the engine; the outcome is unknown")
+                )
         self._end_sessions()
 
     def _end_sessions(self) -> None:
@@ -271,7 +289,9 @@ class SocketBroker(FramedBroker, asyncio.Protocol):
         return broker
 
     @classmethod
-    async def connect_remote(cls, leader: Candidate, credentials: remote.Credentials) -> SocketBroker:
+    async def connect_remote(
+        cls, leader: Candidate, credentials: remote.Credentials
+    ) -> SocketBroker:
         """Connect to the engine of another replica. Raises OSError or EngineLost on failure."""
         if not leader.host or leader.build != link.schema_hash():
             raise link.BuildMismatch(

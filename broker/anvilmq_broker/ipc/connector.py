@@ -25,7 +25,9 @@ _REMOTE_RETRY_S: Final = 0.5
 class Connector:
     """Connects to the local engine's socket until `follow` names a leader on another replica."""
 
-    def __init__(self, engine_socket: Path, credentials: Credentials | None, on_error: Callable[[str], None]) -> None:
+    def __init__(
+        self, engine_socket: Path, credentials: Credentials | None, on_error: Callable[[str], None]
+    ) -> None:
         self._engine_socket = engine_socket
         self._credentials = credentials
         self._on_error = on_error
@@ -50,7 +52,9 @@ class Connector:
             target = self._remote
             try:
                 async with asyncio.timeout(None) as self._attempt:
-                    broker = await (self._connect_remote(target) if target else self._connect_local())
+                    broker = await (
+                        self._connect_remote(target) if target else self._connect_local()
+                    )
             except TimeoutError:
                 continue
             finally:
@@ -77,7 +81,9 @@ class Connector:
                 return await SocketBroker.connect_remote(leader, self._credentials)
             except (OSError, EngineLost) as error:
                 if (message := _explain(error)) != logged:
-                    log.warning("leader_unreachable", leader=leader.name, host=leader.host, error=message)
+                    log.warning(
+                        "leader_unreachable", leader=leader.name, host=leader.host, error=message
+                    )
                     self._on_error(message)
                     logged = message
             await asyncio.sleep(_REMOTE_RETRY_S)

@@ -1,7 +1,7 @@
 """Shares the limit on in-flight adds between clients, so that one busy producer cannot block the others.
 
-Below the limit, every request is admitted. Above it, a request is admitted only if its source has nothing in flight or
-stays within an equal share of the limit.
+Below the limit, every request is admitted. Above it, a request is admitted only if its source has
+nothing in flight or stays within an equal share of the limit.
 """
 
 from __future__ import annotations

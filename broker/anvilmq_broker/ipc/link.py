@@ -1,7 +1,8 @@
 """The protocol between the gateways and the engine.
 
-A frame is a 4-byte big-endian length followed by the MessagePack array `[call, body]`. The body's tag identifies its
-type. A response carries the call number of its request. Call number 0 marks a one-way message, such as a notice.
+A frame is a 4-byte big-endian length followed by the MessagePack array `[call, body]`. The body's
+tag identifies its type. A response carries the call number of its request. Call number 0 marks a
+one-way message, such as a notice.
 """
 
 from __future__ import annotations
@@ -72,12 +73,13 @@ class Broker(Protocol):
     async def submit(self, command: Command | DrainWorker, source: str = "") -> Outcome:
         """Execute a command and return its outcome after the commit.
 
-        Rejections, including OVERLOADED, are returned rather than raised. Cancelling the call does not undo the
-        command, but jobs claimed without a claim ID are requeued.
+        Rejections, including OVERLOADED, are returned rather than raised. Cancelling the call does
+        not undo the command, but jobs claimed without a claim ID are requeued.
 
         Args:
             command: The command to execute.
-            source: Identifies the client connection, so that the in-flight limit can be shared fairly.
+            source: Identifies the client connection, so that the in-flight limit can be shared
+                fairly.
 
         Raises:
             EngineLost: The connection was lost before the response arrived.
@@ -92,11 +94,13 @@ class Broker(Protocol):
     async def query(self, query: Query) -> QueryResult:
         """Run a query against committed state. Raises EngineLost if the connection is lost."""
 
-    def attach(self, message: SessionMessage, on_notice: Callable[[Notice], None] | None = None) -> None:
+    def attach(
+        self, message: SessionMessage, on_notice: Callable[[Notice], None] | None = None
+    ) -> None:
         """Send a one-way session message.
 
-        OpenSession requires `on_notice`, which is called with each notice until the session ends. If the connection is
-        lost, it receives `SessionEnded` with the reason NOT_READY.
+        OpenSession requires `on_notice`, which is called with each notice until the session ends.
+        If the connection is lost, it receives `SessionEnded` with the reason NOT_READY.
         """
 
 
@@ -124,7 +128,9 @@ def encode(call: int, body: Message | Reply) -> bytes:
     """Encode a message as a length-prefixed frame. Raises FrameTooLarge if it does not fit."""
     payload = _encoder.encode((call, body))
     if len(payload) > MAX_FRAME_BYTES:
-        raise FrameTooLarge(f"a message of {len(payload)} bytes exceeds the limit of {MAX_FRAME_BYTES}")
+        raise FrameTooLarge(
+            f"a message of {len(payload)} bytes exceeds the limit of {MAX_FRAME_BYTES}"
+        )
     return LENGTH.pack(len(payload)) + payload
 
 
@@ -170,7 +176,9 @@ class Splitter:
         while end - start >= 4:
             (length,) = LENGTH.unpack_from(buffer, start)
             if length > MAX_FRAME_BYTES:
-                raise ProtocolError(f"a message of {length} bytes exceeds the limit of {MAX_FRAME_BYTES}")
+                raise ProtocolError(
+                    f"a message of {length} bytes exceeds the limit of {MAX_FRAME_BYTES}"
+                )
             if end - start - 4 < length:
                 break
             payloads.append(bytes(memoryview(buffer)[start + 4 : start + 4 + length]))
@@ -190,7 +198,9 @@ def schema_hash() -> str:
         if not isinstance(kind, type):
             pending += get_args(kind)
         elif issubclass(kind, enum.Enum):
-            definitions[kind] = f"{kind.__name__} {[(member.name, member.value) for member in kind]}"
+            definitions[kind] = (
+                f"{kind.__name__} {[(member.name, member.value) for member in kind]}"
+            )
         elif issubclass(kind, msgspec.Struct | tuple) and kind not in definitions:
             fields = get_type_hints(kind)
             tag = kind.__struct_config__.tag if issubclass(kind, msgspec.Struct) else None

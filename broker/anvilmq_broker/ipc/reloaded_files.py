@@ -1,7 +1,8 @@
 """Files that are read again when they change, such as tokens and certificates.
 
-If a file becomes invalid, its last valid version stays in effect. A gateway sends each valid version to the supervisor,
-which keeps it in memory and passes it to the gateways that it starts later.
+If a file becomes invalid, its last valid version stays in effect. A gateway sends each valid
+version to the supervisor, which keeps it in memory and passes it to the gateways that it starts
+later.
 """
 
 from __future__ import annotations
@@ -45,7 +46,11 @@ class Reloaded(Generic[T]):
     """
 
     def __init__(
-        self, kind: Kind, paths: Sequence[Path], parse: Callable[[Contents], T], last_valid: Contents | None
+        self,
+        kind: Kind,
+        paths: Sequence[Path],
+        parse: Callable[[Contents], T],
+        last_valid: Contents | None,
     ) -> None:
         self._kind, self._paths, self._parse = kind, paths, parse
         self._lock = threading.Lock()
@@ -63,7 +68,9 @@ class Reloaded(Generic[T]):
     def current(self) -> T:
         """Return the last valid value, after reloading the files if they have changed. This is thread-safe."""
         with self._lock:
-            if (state := self._state()) != self._seen or (self.failed and time.monotonic() >= self._retry_at_s):
+            if (state := self._state()) != self._seen or (
+                self.failed and time.monotonic() >= self._retry_at_s
+            ):
                 self._seen = state
                 try:
                     self._load()
@@ -84,9 +91,13 @@ class Reloaded(Generic[T]):
         self._retry_at_s = time.monotonic() + _RETRY_S
 
     def _state(self) -> list[tuple[int, ...]] | None:
-        # Kubernetes updates a mounted Secret by swapping a symlink. The inode changes even if the timestamp does not.
+        # Kubernetes updates a mounted Secret by swapping a symlink. The inode changes even if the
+        # timestamp does not.
         try:
-            return [(stat.st_ctime_ns, stat.st_size, stat.st_ino) for stat in map(Path.stat, self._paths)]
+            return [
+                (stat.st_ctime_ns, stat.st_size, stat.st_ino)
+                for stat in map(Path.stat, self._paths)
+            ]
         except OSError:
             return None
 
@@ -98,9 +109,13 @@ class ReloadedFiles:
         self._last_valid = dict(last_valid or {})
         self._watched: dict[str, Reloaded[Any]] = {}
 
-    def watch(self, kind: Kind, paths: Sequence[Path], parse: Callable[[Contents], T]) -> Reloaded[T]:
+    def watch(
+        self, kind: Kind, paths: Sequence[Path], parse: Callable[[Contents], T]
+    ) -> Reloaded[T]:
         """Load the files. Raises OSError or ValueError if they are invalid and there is no earlier version."""
-        files = self._watched[kind.name] = Reloaded(kind, paths, parse, self._last_valid.get(kind.name))
+        files = self._watched[kind.name] = Reloaded(
+            kind, paths, parse, self._last_valid.get(kind.name)
+        )
         return files
 
     def take_changes(self) -> dict[str, Contents]:
@@ -138,7 +153,11 @@ def load_pem(context: ssl.SSLContext, cert: bytes, key: bytes, ca: bytes | None 
 @contextmanager
 def _as_file(data: bytes) -> Iterator[str]:
     """Yield a path for the data, because the ssl module reads keys only from files. On Linux, it stays in memory."""
-    with os.fdopen(os.memfd_create("pem"), "w+b") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as file:
+    with (
+        os.fdopen(os.memfd_create("pem"), "w+b")
+        if hasattr(os, "memfd_create")
+        else tempfile.TemporaryFile() as file
+    ):
         file.write(data)
         file.seek(0)
         yield f"/dev/fd/{file.fileno()}"

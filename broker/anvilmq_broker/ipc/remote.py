@@ -1,7 +1,7 @@
 """Mutual TLS connections between replicas.
 
-After the handshake, the client sends one line that selects a service. The certificate files are checked for each
-connection, so renewing them needs no restart.
+After the handshake, the client sends one line that selects a service. The certificate files are
+checked for each connection, so renewing them needs no restart.
 """
 
 from __future__ import annotations
@@ -22,7 +22,12 @@ ENGINE_REQUEST: Final = b"engine\n"
 """Selects the engine. The rest of the connection carries the frames of `link`."""
 CONNECT_TIMEOUT_S: Final = 5.0
 _FILES: Final = Kind("link", "link_files_reloaded", "link_files_unusable")
-_TCP_OPTIONS: Final = {"TCP_NODELAY": 1, "TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_USER_TIMEOUT": 10_000}
+_TCP_OPTIONS: Final = {
+    "TCP_NODELAY": 1,
+    "TCP_KEEPIDLE": 2,
+    "TCP_KEEPINTVL": 1,
+    "TCP_USER_TIMEOUT": 10_000,
+}
 
 
 class Credentials:

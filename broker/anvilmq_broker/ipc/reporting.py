@@ -42,8 +42,8 @@ class Follower(Protocol):
 class Reporter(Protocol):
     """A child process's non-blocking connection to the supervisor.
 
-    Register `fileno()` with a selector or event loop. Call `readable()` when it is readable. While `unsent` is true,
-    call `flush()` when it is writable.
+    Register `fileno()` with a selector or event loop. Call `readable()` when it is readable. While
+    `unsent` is true, call `flush()` when it is writable.
     """
 
     @property

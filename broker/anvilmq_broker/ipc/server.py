@@ -1,7 +1,8 @@
 """The engine's side of the gateway connections.
 
-A hub buffers incoming frames, hands them to the engine round robin, and sends the responses once per loop iteration. It
-never decodes them. `SocketHub` uses a Unix socket, and `InprocHub` serves clients in the same process.
+A hub buffers incoming frames, hands them to the engine round robin, and sends the responses once
+per loop iteration. It never decodes them. `SocketHub` uses a Unix socket, and `InprocHub` serves
+clients in the same process.
 
 A peer is one gateway connection, and a hub is the set of all peers.
 """
@@ -298,7 +299,9 @@ class SocketHub(Hub):
     def _rearm(self) -> None:
         """Update the selector to read from peers with buffer space and to write to peers with pending output."""
         for peer in self._sockets.values():
-            wanted = (0 if peer.full else selectors.EVENT_READ) | (selectors.EVENT_WRITE if peer.unwritten else 0)
+            wanted = (0 if peer.full else selectors.EVENT_READ) | (
+                selectors.EVENT_WRITE if peer.unwritten else 0
+            )
             if wanted != peer.events:
                 _change(self._selector, peer.sock, peer.events, wanted, peer)
                 peer.events = wanted
@@ -391,7 +394,13 @@ def _same_user(sock: socket.socket) -> bool:
     return bool(uid == os.getuid())
 
 
-def _change(selector: selectors.BaseSelector, sock: socket.socket, before: int, wanted: int, peer: _SocketPeer) -> None:
+def _change(
+    selector: selectors.BaseSelector,
+    sock: socket.socket,
+    before: int,
+    wanted: int,
+    peer: _SocketPeer,
+) -> None:
     if not before:
         selector.register(sock, wanted, peer)
     elif not wanted:

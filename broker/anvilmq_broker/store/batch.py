@@ -24,7 +24,13 @@ from anvilmq_broker.domain.messages.deduplication import (
     ReleaseDeduplication,
 )
 from anvilmq_broker.domain.messages.events import Position
-from anvilmq_broker.domain.messages.flows import AddFlows, CancelFlow, MergeFlow, PlanRetry, RetryFlow
+from anvilmq_broker.domain.messages.flows import (
+    AddFlows,
+    CancelFlow,
+    MergeFlow,
+    PlanRetry,
+    RetryFlow,
+)
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap, ResumeBroker, Trim
@@ -60,7 +66,13 @@ from anvilmq_broker.store.handlers.managing import (
     timeouts,
 )
 from anvilmq_broker.store.handlers.queues import limits, settings
-from anvilmq_broker.store.handlers.running import claims, handler_limits, reports, settlements, suspects
+from anvilmq_broker.store.handlers.running import (
+    claims,
+    handler_limits,
+    reports,
+    settlements,
+    suspects,
+)
 from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, ticks
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER
@@ -155,7 +167,9 @@ class SqlBatch(Transaction):
 
     def _execute(self, batch: Sequence[Command]) -> list[Applied]:
         runs = [(_HANDLERS[kind], list(group)) for kind, group in groupby(batch, type)]
-        results = self.contain(lambda: [applied for handler, group in runs for applied in self._run(handler, group)])
+        results = self.contain(
+            lambda: [applied for handler, group in runs for applied in self._run(handler, group)]
+        )
         if not isinstance(results, Exception):
             return results
         self.is_isolating = True
@@ -166,10 +180,14 @@ class SqlBatch(Transaction):
         self._pristine = False
         return claims.claim(self, cached, slots, separately=self.is_replay) if cached else []
 
-    def apply_handler_limits(self, starts: Sequence[tuple[protocol.Started, HandlerLimits]]) -> list[protocol.Effect]:
+    def apply_handler_limits(
+        self, starts: Sequence[tuple[protocol.Started, HandlerLimits]]
+    ) -> list[protocol.Effect]:
         self._pristine = False
         return (
-            handler_limits.apply_separately(self, starts) if self.is_replay else [*handler_limits.apply(self, starts)]
+            handler_limits.apply_separately(self, starts)
+            if self.is_replay
+            else [*handler_limits.apply(self, starts)]
         )
 
     def next_ready_at(self, queue: str) -> int | None:
@@ -188,13 +206,31 @@ class SqlBatch(Transaction):
         first_event = staged.next_event
         staged.next_event += self.log.count
         counts = {key: self.jobs_in(key) for key, change in staged.counts.items() if change}
-        entry = Entry(self.now_ms, staged.next_number, staged.next_front, staged.next_event, counts, staged.responses)
+        entry = Entry(
+            self.now_ms,
+            staged.next_number,
+            staged.next_front,
+            staged.next_event,
+            counts,
+            staged.responses,
+        )
         folds = staged.must_fold or not self.log.count or unfolded.is_full
         if self.log.count:
             encoded = None if folds else bookkeeping.encode(entry)
-            self.db.run("insert_events", first_event, self.now_ms, self.log.count, _encode(self.log.runs), encoded)
+            self.db.run(
+                "insert_events",
+                first_event,
+                self.now_ms,
+                self.log.count,
+                _encode(self.log.runs),
+                encoded,
+            )
         if folds:
-            earlier = {name: response for name, response in unfolded.producers.items() if name not in staged.producers}
+            earlier = {
+                name: response
+                for name, response in unfolded.producers.items()
+                if name not in staged.producers
+            }
             merged = Entry(counts=dict(unfolded.counts), producers=earlier)
             merged.update(entry)
             bookkeeping.fold(self.db, merged)
@@ -239,7 +275,12 @@ class SqlBatch(Transaction):
             return [applied for command in group for applied in self._replay(handler, [command])]
         match group[0]:
             case Reap() as reap:
-                return [Applied(Done(), [effect for timer in timeouts.split(reap) for effect in self._reap(*timer)])]
+                return [
+                    Applied(
+                        Done(),
+                        [effect for timer in timeouts.split(reap) for effect in self._reap(*timer)],
+                    )
+                ]
             case AddJobs():
                 results = self.contain(partial(self._run, _each(adds.add_in_sequence), group))
                 if not isinstance(results, Exception):
@@ -249,15 +290,25 @@ class SqlBatch(Transaction):
                 self._pristine = False
                 return [deferred.discard_next(self, results)]
         report = protocol.Contained(type(group[0]).__name__, results)
-        return [Applied(rejections.unexpected(results), [] if isinstance(results, Constraint) else [report])]
+        return [
+            Applied(
+                rejections.unexpected(results), [] if isinstance(results, Constraint) else [report]
+            )
+        ]
 
     def _reap(self, number: int, timer: Reap) -> list[protocol.Effect]:
         """Apply one timer, and set its job aside if that raises an error."""
         results = self.contain(partial(self._run, timeouts.reap, [timer]))
-        return self._set_aside(number, results) if isinstance(results, Exception) else results[0].effects
+        return (
+            self._set_aside(number, results)
+            if isinstance(results, Exception)
+            else results[0].effects
+        )
 
     def _set_aside(self, number: int, error: Exception, subject: str = "") -> list[protocol.Effect]:
-        set_aside = _each(lambda tx, _: Applied(Done(), damage.set_aside(tx, number, error, subject)))
+        set_aside = _each(
+            lambda tx, _: Applied(Done(), damage.set_aside(tx, number, error, subject))
+        )
         results = self.contain(partial(self._run, set_aside, [Reap()]))
         if isinstance(results, Exception):
             return [protocol.Contained(subject or f"job {number}", results)]

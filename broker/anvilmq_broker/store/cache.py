@@ -26,8 +26,9 @@ MAX_CACHED_PRODUCERS: Final = 4_096
 class Queue(msgspec.Struct):
     """A cached queue.
 
-    `next_ready_at` is the exact time at which its first job becomes claimable, or NEVER, or UNKNOWN. It ignores
-    pauses and limits. `defaults` and `rules` are derived from the committed `controls`.
+    `next_ready_at` is the exact time at which its first job becomes claimable, or NEVER, or
+    UNKNOWN. It ignores pauses and limits. `defaults` and `rules` are derived from the committed
+    `controls`.
     """
 
     id: int
@@ -61,31 +62,39 @@ class Staged(msgspec.Struct):
     """Changes that are applied to the cache if the transaction commits.
 
     Attributes:
-        suspects_from: By queue ID and priority, the `ready_seq` from which every job at the front is suspected of
-            crashing workers. The cache shares this mapping, so replace it instead of modifying it.
+        suspects_from: By queue ID and priority, the `ready_seq` from which every job at the front
+            is suspected of crashing workers. The cache shares this mapping, so replace it instead
+            of modifying it.
         pinned: Total number of finished jobs that are kept for a parent.
         restore_held_at_ms: When a restore put the broker on hold, or 0.
         new: Queues created by this transaction.
         controls: Changed queue controls, by queue ID.
         counts: Change in each job count, by (queue, state) key.
-        touched_groups: Groups to recompute, by queue ID, each with the change in its number of unfinished jobs.
+        touched_groups: Groups to recompute, by queue ID, each with the change in its number of
+            unfinished jobs.
         queued_heads: Earliest ready time among the newly queued group heads, by queue name.
         group_counts: New number of groups, by (queue, group state) key.
         started: New attempts that are eligible for bulk completion, by lease token.
         ended: Lease tokens that are no longer eligible.
-        ended_deduplicated: Jobs that finished or were deleted, whose deduplication IDs have yet to be updated.
+        ended_deduplicated: Jobs that finished or were deleted, whose deduplication IDs have yet to
+            be updated.
         cancelled_calls: Called jobs that their compensating callers have asked to cancel.
         ended_calls: Called jobs that finished or were deleted, whose callers have yet to be woken.
         follow_ups: Jobs that have yet to be added for jobs that failed permanently.
-        finished_steps: Steps that finished or were deleted, whose dependents have yet to be noted in `graph_nodes`.
+        finished_steps: Steps that finished or were deleted, whose dependents have yet to be noted
+            in `graph_nodes`.
         graph_nodes: Nodes of graphs that may be able to proceed.
-        run_slot_watches: Whether the `slots` table now watches a job, for each job number where that has changed.
-        ended_watches: Watched jobs that finished or were deleted, whose slots have yet to be examined.
-        waiting_cleanups: Whether a flow's clean-up may now be waiting for a slot, for each flow where that has changed.
+        run_slot_watches: Whether the `slots` table now watches a job, for each job number where
+            that has changed.
+        ended_watches: Watched jobs that finished or were deleted, whose slots have yet to be
+            examined.
+        waiting_cleanups: Whether a flow's clean-up may now be waiting for a slot, for each flow
+            where that has changed.
         graph_work: Units of work spent on graphs so far.
         producers: Latest response per producer. None evicts the producer from the cache.
         responses: The producer responses that this transaction must store.
-        must_fold: Whether this transaction has changed rows that the unfolded bookkeeping depends on.
+        must_fold: Whether this transaction has changed rows that the unfolded bookkeeping depends
+            on.
         retained: Next retention deadline per (queue, state) key. None removes the timer.
         bytes: Estimate of how much the commit adds to the write-ahead log.
     """
@@ -136,7 +145,9 @@ class Staged(msgspec.Struct):
             controls=dict(self.controls),
             next_ready_at=dict(self.next_ready_at),
             counts=dict(self.counts),
-            touched_groups={queue_id: dict(groups) for queue_id, groups in self.touched_groups.items()},
+            touched_groups={
+                queue_id: dict(groups) for queue_id, groups in self.touched_groups.items()
+            },
             queued_heads=dict(self.queued_heads),
             group_counts=dict(self.group_counts),
             started=dict(self.started),
@@ -164,7 +175,9 @@ class Staged(msgspec.Struct):
 class Cache:
     """Committed state. The fields correspond to those of `Staged`."""
 
-    def __init__(self, epoch: int, seq: int, now_ms: int, next_number: int, next_front: int, next_event: int) -> None:
+    def __init__(
+        self, epoch: int, seq: int, now_ms: int, next_number: int, next_front: int, next_event: int
+    ) -> None:
         self.epoch = epoch
         self.seq = seq
         """The number of the last committed batch."""
@@ -257,7 +270,11 @@ class Cache:
     def with_worker_limits(self, name: str, controls: QueueControls) -> QueueControls:
         """Return the controls with the limits that the queue's workers declare now."""
         limits = self.worker_limits.get(name, ())
-        return controls if limits == controls.worker_limits else msgspec.structs.replace(controls, worker_limits=limits)
+        return (
+            controls
+            if limits == controls.worker_limits
+            else msgspec.structs.replace(controls, worker_limits=limits)
+        )
 
     def set_controls(self, queue: Queue, controls: QueueControls) -> None:
         """Replace a queue's settings, pauses and owner, and the values that are derived from them."""
@@ -265,12 +282,19 @@ class Cache:
         if (settings := controls.settings) != queue.controls.settings:
             queue.defaults = queue_controls.job_defaults(settings)
             queue.rules = queue_controls.retention_rules(settings)
-            for names, limit in (self.concurrency_limited, settings.max_active), (self.size_limited, settings.max_jobs):
+            for names, limit in (
+                (self.concurrency_limited, settings.max_active),
+                (self.size_limited, settings.max_jobs),
+            ):
                 if limit:
                     names.add(queue.name)
                 else:
                     names.discard(queue.name)
-        (self.strictly_limited.add if throttling.is_strict(controls) else self.strictly_limited.discard)(queue.name)
+        (
+            self.strictly_limited.add
+            if throttling.is_strict(controls)
+            else self.strictly_limited.discard
+        )(queue.name)
         if controls != queue.controls:
             queue.controls = controls
 

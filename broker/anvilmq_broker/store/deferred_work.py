@@ -23,9 +23,11 @@ class InsertFlows(msgspec.Struct, frozen=True, tag="insert_flows"):
     """Create the flows in the task's payload, which have already been validated.
 
     Attributes:
-        jobs: The number of jobs per queue. They count towards size limits while the task is pending.
+        jobs: The number of jobs per queue. They count towards size limits while the task is
+            pending.
         reserved: The names of the idempotency keys and groups that the jobs use.
-        held_groups: Groups in which a job of this task sorts before a job of an earlier task, as (queue, group ID).
+        held_groups: Groups in which a job of this task sorts before a job of an earlier task, as
+            (queue, group ID).
     """
 
     jobs: dict[str, int]
@@ -84,7 +86,8 @@ class DeferredWork:
 
     Attributes:
         by_id: The tasks, in execution order.
-        bulk_results: The result of each flow so far. They are not stored, because a restart disconnects the caller.
+        bulk_results: The result of each flow so far. They are not stored, because a restart
+            disconnects the caller.
     """
 
     by_id: dict[int, Task] = field(default_factory=dict)
@@ -132,7 +135,9 @@ class DeferredWork:
     def take(self, db: Database, task_id: int) -> tuple[DeferredWork, bytes]:
         """Delete a task, and return the new state and the task's payload."""
         payload = db.scalar("take_task", task_id)
-        return replace(self, by_id={other: task for other, task in self.by_id.items() if other != task_id}), payload
+        return replace(
+            self, by_id={other: task for other, task in self.by_id.items() if other != task_id}
+        ), payload
 
     def with_results(self, results: Iterable[JobRef | Rejection]) -> DeferredWork:
         """Return a copy with different `bulk_results`."""

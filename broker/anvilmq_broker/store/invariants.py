@@ -1,7 +1,7 @@
 """Runs the consistency checks in sql/invariants.sql, and recomputes the counters.
 
-A structural violation prevents startup. The other checks scan whole tables, so startup skips them. Lost data also prevents a
-backup, whereas a wrong derived value prevents nothing.
+A structural violation prevents startup. The other checks scan whole tables, so startup skips them.
+Lost data also prevents a backup, whereas a wrong derived value prevents nothing.
 """
 
 from __future__ import annotations

@@ -9,8 +9,9 @@ class Column(NamedTuple):
     """A column, and the field of a domain value that it stores.
 
     Attributes:
-        default: The column's default in the migrations. A new job omits each field that has its default value, so the
-            two defaults must mean the same. NULL is read as the field's default.
+        default: The column's default in the migrations. A new job omits each field that has its
+            default value, so the two defaults must mean the same. NULL is read as the field's
+            default.
     """
 
     name: str
@@ -87,7 +88,12 @@ OF_PARTS: Final = {
 AS_JSON: Final = (Column("gate", "gate", "text"), Column("deduplication", "deduplication", "text"))
 """Optional structs in `Job` that are stored as JSON."""
 
-_FIELDS: Final = (*OF_JOB, *OF_POLICY, *(column for part in OF_PARTS.values() for column in part), *AS_JSON)
+_FIELDS: Final = (
+    *OF_JOB,
+    *OF_POLICY,
+    *(column for part in OF_PARTS.values() for column in part),
+    *AS_JSON,
+)
 
 JOBS: Final = Table(
     "jobs",

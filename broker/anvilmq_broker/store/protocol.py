@@ -1,8 +1,9 @@
 """The interface between the engine and the store.
 
-A batch is one transaction. The engine begins it, applies commands, claims jobs for idle workers and commits. Only then
-does it send responses and apply the effects, which describe the changes to its in-memory state. The store is
-deterministic, because the caller supplies the time and the random source.
+A batch is one transaction. The engine begins it, applies commands, claims jobs for idle workers and
+commits. Only then does it send responses and apply the effects, which describe the changes to its
+in-memory state. The store is deterministic, because the caller supplies the time and the random
+source.
 """
 
 from __future__ import annotations
@@ -27,15 +28,25 @@ from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
-from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, InterruptCause, SettleOutcome, State
+from anvilmq_broker.domain.state import (
+    AttemptOutcome,
+    FinishReason,
+    InterruptCause,
+    SettleOutcome,
+    State,
+)
 from anvilmq_broker.metrics import Snapshot
 
 T = TypeVar("T")
 
-NOT_RENDERED: Final = Rejection("NOT_READY", "the template is still being rendered; retry the request")
+NOT_RENDERED: Final = Rejection(
+    "NOT_READY", "the template is still being rendered; retry the request"
+)
 """A placeholder for the result of unfinished background work. Handlers turn it into an AwaitingRender outcome."""
 MAX_BLOCKED_JOBS: Final = 1_000
-BLOCKED: Final = Rejection("NOT_READY", "a bulk add with the same key or group is in progress; retry the request")
+BLOCKED: Final = Rejection(
+    "NOT_READY", "a bulk add with the same key or group is in progress; retry the request"
+)
 """The outcome of a command that changed nothing, and that the engine must repeat after the current bulk add."""
 
 
@@ -248,7 +259,8 @@ class Ticks(msgspec.Struct, frozen=True):
 
     Attributes:
         due_ms: When the engine should send FireDue, or None for never.
-        status: "active", "suspended", "ended" or "problem". It is empty if the scheduler was deleted.
+        status: "active", "suspended", "ended" or "problem". It is empty if the scheduler was
+            deleted.
         awaits_render: Whether a due tick is waiting for its template to be rendered.
     """
 
@@ -325,7 +337,9 @@ def flows_of(jobs: Sequence[Job]) -> tuple[JobRef, ...]:
 def ticks_of(definition: Scheduler) -> Ticks:
     """Return the effect that sets this scheduler's timer."""
     due = scheduler.due_ms(definition)
-    return Ticks(definition.uid, due, scheduler_status(due, definition.suspended, definition.problem_reason))
+    return Ticks(
+        definition.uid, due, scheduler_status(due, definition.suspended, definition.problem_reason)
+    )
 
 
 def scheduler_status(due_ms: int | None, suspended: bool, problem_reason: str) -> str:
@@ -344,13 +358,24 @@ def effects_of(change: Change) -> list[Effect]:
     effects: list[Effect] = []
     if before.token is not None and after.finish_reason == FinishReason.CHILD_FAILED:
         cause = InterruptCause.CHILD_FAILED
-        effects.append(Interrupted(after.number, after.created_ms, before.token, cause, after.finish_message))
+        effects.append(
+            Interrupted(after.number, after.created_ms, before.token, cause, after.finish_message)
+        )
     if before.token is not None and after.token is None:
         outcome = change.attempt_outcome
-        effects.append(Freed(after.queue, after.name, after.number, before.token, outcome, before.started_at_ms))
-    # A job in a group is never reported as queued or parked (delayed), because its group decides when it is ready.
+        effects.append(
+            Freed(
+                after.queue, after.name, after.number, before.token, outcome, before.started_at_ms
+            )
+        )
+    # A job in a group is never reported as queued or parked (delayed), because its group decides
+    # when it is ready.
     if change.ended:
-        effects.append(Ended(after.queue, after.number, after.created_ms, int(after.state), after.finish_reason))
+        effects.append(
+            Ended(
+                after.queue, after.number, after.created_ms, int(after.state), after.finish_reason
+            )
+        )
     elif after.ready_at_ms is not None and not after.group_id:
         effects.append(Queued(after.queue, after.ready_at_ms))
     elif after.state is State.DELAYED and not after.group_id:
@@ -361,9 +386,14 @@ def effects_of(change: Change) -> list[Effect]:
             effects.append(Setback(after.queue, after.ref, failed=True))
     elif change.attempt_outcome == AttemptOutcome.STALLED and not change.ended:
         effects.append(Setback(after.queue, after.ref, failed=False))
-    if after.expires_at_ms and not after.starts and (before.starts or before.expires_at_ms != after.expires_at_ms):
-        # The job must start by a deadline, and needs a timer. Either its only start was undone because it never reached
-        # the worker, or the deadline is new, as when a parent stops waiting for its children.
+    if (
+        after.expires_at_ms
+        and not after.starts
+        and (before.starts or before.expires_at_ms != after.expires_at_ms)
+    ):
+        # The job must start by a deadline, and needs a timer. Either its only start was undone
+        # because it never reached the worker, or the deadline is new, as when a parent stops
+        # waiting for its children.
         effects.append(Expires(after.number, after.created_ms, after.expires_at_ms))
     return effects
 
@@ -387,9 +417,10 @@ class Batch(Protocol):
     def apply(self, batch: Sequence[Command], take_slot: TakeSlot) -> list[Applied]:
         """Execute the commands in order and return one result for each.
 
-        A rejected command changes nothing and does not affect the others. A new job starts immediately if `take_slot`
-        offers a slot and no other job is ready in its queue. A `Claim` command does not wait for a job to become
-        ready. `Renew` commands are handled by the engine, not the store.
+        A rejected command changes nothing and does not affect the others. A new job starts
+        immediately if `take_slot` offers a slot and no other job is ready in its queue. A `Claim`
+        command does not wait for a job to become ready. `Renew` commands are handled by the engine,
+        not the store.
 
         Raises:
             StoreError: The batch failed and must not be committed.
@@ -398,8 +429,9 @@ class Batch(Protocol):
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[Started]:
         """Start the queue's next ready jobs in order, up to one per slot.
 
-        Fewer jobs are returned if no more are ready, a limit is reached, or the batch has claimed 8 MiB of payloads.
-        Slots are used in order, except that a job that has started before can take another one (rules 1.3 and 1.14).
+        Fewer jobs are returned if no more are ready, a limit is reached, or the batch has claimed 8
+        MiB of payloads. Slots are used in order, except that a job that has started before can take
+        another one (rules 1.3 and 1.14).
         """
 
     def apply_handler_limits(self, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Effect]:
@@ -408,7 +440,8 @@ class Batch(Protocol):
     def next_ready_at(self, queue: str) -> int | None:
         """Return when the queue's next job can start, or 0 if one can start now.
 
-        Return None if the queue is empty, paused or at its concurrency limit. A Queued effect follows when that changes.
+        Return None if the queue is empty, paused or at its concurrency limit. A Queued effect
+        follows when that changes.
         """
 
     def commit(self) -> None:
@@ -482,8 +515,9 @@ class Store(Protocol):
     def query(self, query: Query, now_ms: int) -> QueryResult:
         """Run a query against committed state.
 
-        The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about workers, so it reports
-        the wait reason NEXT in place of those that depend on workers or the engine.
+        The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about
+        workers, so it reports the wait reason NEXT in place of those that depend on workers or the
+        engine.
         """
 
     def get_jobs(self, queries: Sequence[GetJob], now_ms: int) -> Sequence[QueryResult]:
@@ -531,8 +565,8 @@ class Store(Protocol):
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         """Return, for each queue with ready jobs, the time at which its longest-waiting job became ready.
 
-        Call this between batches. It takes a few index lookups per priority in use. Among jobs that were moved to the
-        front of the queue, only the first one moved is considered.
+        Call this between batches. It takes a few index lookups per priority in use. Among jobs that
+        were moved to the front of the queue, only the first one moved is considered.
         """
 
     def metrics(self) -> Snapshot:

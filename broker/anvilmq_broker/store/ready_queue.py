@@ -1,8 +1,9 @@
 """Lookups in the indexes of jobs that are waiting to be claimed.
 
-One lookup finds the earliest job in a bucket. A bucket is a priority, a block of 128 priorities, or a region of 128
-blocks, and each of these levels has an index. A search visits at most 128 buckets of a level before it moves to wider
-ones, so its cost does not depend on the number of priorities in use. Blocks and regions omit the priorities below 128.
+One lookup finds the earliest job in a bucket. A bucket is a priority, a block of 128 priorities, or
+a region of 128 blocks, and each of these levels has an index. A search visits at most 128 buckets
+of a level before it moves to wider ones, so its cost does not depend on the number of priorities in
+use. Blocks and regions omit the priorities below 128.
 """
 
 from __future__ import annotations
@@ -54,7 +55,9 @@ def find_next_ready_at(db: Database, queue_id: int, now_ms: int = -1) -> int:
     return later if due is None else now_ms
 
 
-def find_next_due(db: Database, queue_id: int, above: int, now_ms: int, depth: int = 0) -> tuple[int | None, int]:
+def find_next_due(
+    db: Database, queue_id: int, above: int, now_ms: int, depth: int = 0
+) -> tuple[int | None, int]:
     """Return the next priority that has a due job, and the earliest ready time among those skipped, or NEVER.
 
     With a `depth` of 1 or 2, the search is over blocks or regions instead.
@@ -63,7 +66,9 @@ def find_next_due(db: Database, queue_id: int, above: int, now_ms: int, depth: i
     earliest = NEVER if later is None else later
     if due is None and stopped_at is not None and depth + 1 < len(_NEXT_DUE):
         # The wider bucket may overlap those just visited, but it cannot reach back to `above`.
-        wider, beyond = find_next_due(db, queue_id, (stopped_at + 1) // _FANOUT - 1, now_ms, depth + 1)
+        wider, beyond = find_next_due(
+            db, queue_id, (stopped_at + 1) // _FANOUT - 1, now_ms, depth + 1
+        )
         earliest = min(earliest, beyond)
         if wider is not None:
             due, within = find_next_due(db, queue_id, wider * _FANOUT - 1, now_ms, depth)
@@ -113,5 +118,7 @@ def waiting_since_ms(db: Database, queues: Mapping[str, Queue], now_ms: int) -> 
         unfinished = [queue_id for queue_id, step, *_ in rows if step == _FANOUT]
         for queue_id, _, *times in rows:
             name = names[queue_id]
-            oldest[name] = min(oldest.get(name, NEVER), *(NEVER if at is None else at for at in times))
+            oldest[name] = min(
+                oldest.get(name, NEVER), *(NEVER if at is None else at for at in times)
+            )
     return {name: at for name, at in oldest.items() if at <= now_ms}

@@ -12,14 +12,22 @@ from anvilmq_broker.store.rows import bookkeeping, queue_rows, transfer_marker
 from anvilmq_broker.store.schema import counter_of
 
 
-def recover(db: Database, *, check: bool = True, recount: bool = False) -> tuple[Cache, protocol.Opening]:
+def recover(
+    db: Database, *, check: bool = True, recount: bool = False
+) -> tuple[Cache, protocol.Opening]:
     """Stop any previous broker from writing, and return the store's cache and the engine's initial state."""
     transfer_marker.require_active(db)
     db.begin()
     (engine_row,) = db.run("take_epoch")
     if (entry := bookkeeping.load(db)) is not None:
         bookkeeping.fold(db, entry)
-        engine_row = (*engine_row[:2], entry.now_ms, entry.next_number, entry.next_front, entry.next_event)
+        engine_row = (
+            *engine_row[:2],
+            entry.now_ms,
+            entry.next_number,
+            entry.next_front,
+            entry.next_event,
+        )
     epoch = engine_row[0]
     # Releases before 0.5 could leave wrong counters, so recompute them if such a broker ran last.
     if recount or db.scalar("recount_get_epoch") != str(epoch - 1):
@@ -41,7 +49,9 @@ def recover(db: Database, *, check: bool = True, recount: bool = False) -> tuple
         counts=cache.job_counts(),
         restore_held_at_ms=cache.restore_held_at_ms,
         ticks=[
-            protocol.Ticks(uid, due_ms, protocol.scheduler_status(due_ms, bool(suspended), problem or ""))
+            protocol.Ticks(
+                uid, due_ms, protocol.scheduler_status(due_ms, bool(suspended), problem or "")
+            )
             for uid, due_ms, suspended, problem in db.run("all_due")
         ],
     )
@@ -56,8 +66,12 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
     cache.next_event = max(cache.next_event, after_last_event)
     cache.counts = dict(db.run("all_counts"))
     for queue_id, name, controls in queue_rows.load_all(db):
-        # A deleted (obliterated) queue keeps its row. Skip the query for its next due job, unless it has jobs again.
-        queued = (cache.jobs_in(schema.count_key(queue_id, state)) for state in (State.WAITING, State.DELAYED))
+        # A deleted (obliterated) queue keeps its row. Skip the query for its next due job, unless
+        # it has jobs again.
+        queued = (
+            cache.jobs_in(schema.count_key(queue_id, state))
+            for state in (State.WAITING, State.DELAYED)
+        )
         is_deleted = controls.obliterated and not any(queued)
         next_ready_at = NEVER if is_deleted else find_next_ready_at(db, queue_id)
         queue = Queue(queue_id, name, next_ready_at)
@@ -71,7 +85,9 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
     cache.group_counts = dict(db.run("all_group_counts"))
     # Pinned jobs have finished, but are exempt from retention because a parent still needs them.
     pinned_counters = {schema.pinned_counter(state) for state in TERMINAL}
-    cache.pinned = sum(jobs for key, jobs in cache.counts.items() if counter_of(key) in pinned_counters)
+    cache.pinned = sum(
+        jobs for key, jobs in cache.counts.items() if counter_of(key) in pinned_counters
+    )
     retention_timers.restore(cache, db)
     return cache
 
@@ -83,18 +99,23 @@ def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
         name, attempt, flags, pending, key, stalled, scheduler, group_id,
     ) = row  # fmt: skip
     if stalled:
-        cache.suspects.add(number)  # A job that has stalled before is suspected of crashing its workers.
+        cache.suspects.add(
+            number
+        )  # A job that has stalled before is suspected of crashing its workers.
     queue = cache.queues[cache.queue_names[queue_id]]
     worker_id = worker_id or ""
     started_at = started_at or 0
-    needs_general_path = cancel_requested or flags & schema.NO_BULK_COMPLETION or pending or scheduler
+    needs_general_path = (
+        cancel_requested or flags & schema.NO_BULK_COMPLETION or pending or scheduler
+    )
     if not needs_general_path:
         # `cache.running` has only the attempts that can be completed in bulk.
         cache.running[token] = Running(
             number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "", group_id or ""
         )  # fmt: skip
     if flags & schema.TIMED_OUT:
-        # The engine gives each restored attempt its whole timeout again. This one has already timed out, so make it 1 ms.
+        # The engine gives each restored attempt its whole timeout again. This one has already timed
+        # out, so make it 1 ms.
         timeout_at = started_at + 1
     return protocol.HeldLease(
         number, created_ms, token, queue.name, worker_id, claim_id or "", lease_ms, timeout_at or 0, started_at,

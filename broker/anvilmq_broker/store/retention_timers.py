@@ -1,7 +1,7 @@
 """Tracks when retention is next due for each queue and terminal state.
 
-The timers let a pruning pass skip queues that have nothing to delete. A timer may fire early, which costs one
-lookup, but it never fires late.
+The timers let a pruning pass skip queues that have nothing to delete. A timer may fire early, which
+costs one lookup, but it never fires late.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ def next_due(cache: Cache, db: Database, max_events: int) -> int | None:
     if first_event is not None and first_event < cache.next_event - max_events:
         return 0
     deadlines = [at + kept for at, kept in zip(oldest, _KEPT_MS, strict=True) if at is not None]
-    deadlines += [one.used_at_ms + retention.PRODUCER_IDLE_MS + 1 for one in cache.unfolded.producers.values()]
+    deadlines += [
+        one.used_at_ms + retention.PRODUCER_IDLE_MS + 1 for one in cache.unfolded.producers.values()
+    ]
     if (at_ms := cache.retained.next_ms()) is not None:
         deadlines.append(int(at_ms))
     return min(deadlines, default=None)
@@ -50,7 +52,8 @@ def update(cache: Cache, staged: Staged, now_ms: int) -> None:
         if at_ms is None:
             retained.drop(key)
         else:
-            # A queue that is still due goes behind the other due queues, so that it cannot starve them.
+            # A queue that is still due goes behind the other due queues, so that it cannot starve
+            # them.
             retained.set(key, 0 if at_ms <= now_ms else at_ms)
     for key in staged.counts:
         if counter_of(key) in TERMINAL and (prunable := prunable_count(cache, key)) > 0:
@@ -89,7 +92,9 @@ def excess(prunable: int, rules: retention.QueueRules, key: int) -> int:
 def due_times(db: Database, keys: list[int], source: Cache | Transaction) -> dict[int, int | None]:
     """Return the next retention deadline for each (queue, state) key, or None if it has no jobs to prune."""
     return {
-        key: None if ended_ms is None else _due_ms(key, ended_ms, prunable_count(source, key), source.rules(key))
+        key: None
+        if ended_ms is None
+        else _due_ms(key, ended_ms, prunable_count(source, key), source.rules(key))
         for key, ended_ms in (db.run_each("first_finished", keys) if keys else ())
     }
 

@@ -5,7 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.jobs.checkpoints import NO_DEADLINE_MS
-from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, HELD, IN_GRAPH, JOBLESS, OWNER, UNRESOLVED
+from anvilmq_broker.domain.jobs.job import (
+    CLEANING,
+    CLEANUP,
+    HELD,
+    IN_GRAPH,
+    JOBLESS,
+    OWNER,
+    UNRESOLVED,
+)
 from anvilmq_broker.domain.messages.checkpoints import Kind, Status
 from anvilmq_broker.domain.queues.retention import HISTORY_MS
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, SettleOutcome, State
@@ -21,7 +29,8 @@ OWN_RETENTION: Final = 8
 ATTEMPTS_SOURCE: Final = 16
 """Set if the job explicitly chose the default attempt limit, or inherited a non-default one.
 
-In these two cases, the value alone does not show whether the job set it. See `Policy.own_max_attempts`.
+In these two cases, the value alone does not show whether the job set it. See
+`Policy.own_max_attempts`.
 """
 TIMEOUT_SOURCE: Final = 32
 """Set if the job explicitly chose the default attempt timeout, or inherited a non-default one."""
@@ -90,9 +99,21 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
 
 _IN_RANGE_INDEX: Final = "ready_at IS NOT NULL AND priority >= 128"
 PRIORITY_LEVELS: Final = {
-    "priority": {"BUCKET": "priority", "BUCKET_INDEX": "jobs_line", "IS_INDEXED": "ready_at IS NOT NULL"},
-    "block": {"BUCKET": "priority / 128", "BUCKET_INDEX": "jobs_line_by_block", "IS_INDEXED": _IN_RANGE_INDEX},
-    "region": {"BUCKET": "priority / 16384", "BUCKET_INDEX": "jobs_line_by_region", "IS_INDEXED": _IN_RANGE_INDEX},
+    "priority": {
+        "BUCKET": "priority",
+        "BUCKET_INDEX": "jobs_line",
+        "IS_INDEXED": "ready_at IS NOT NULL",
+    },
+    "block": {
+        "BUCKET": "priority / 128",
+        "BUCKET_INDEX": "jobs_line_by_block",
+        "IS_INDEXED": _IN_RANGE_INDEX,
+    },
+    "region": {
+        "BUCKET": "priority / 16384",
+        "BUCKET_INDEX": "jobs_line_by_region",
+        "IS_INDEXED": _IN_RANGE_INDEX,
+    },
 }
 """The indexes of queued jobs, and the names that the loader replaces in a statement for each. See ready_queue.py."""
 
@@ -106,7 +127,8 @@ _COUNTERS_PER_QUEUE: Final = 16
 def count_key(queue_id: int, counter: int) -> int:
     """Return the ID of a row in the `counts` table, also called a (queue, state) key.
 
-    `counter` selects one of the queue's counters. It is a job state, or the result of `own_counter` or `pinned_counter`.
+    `counter` selects one of the queue's counters. It is a job state, or the result of `own_counter`
+    or `pinned_counter`.
     """
     return queue_id * _COUNTERS_PER_QUEUE + counter
 

@@ -22,7 +22,14 @@ from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.handlers.schedulers import definitions
-from anvilmq_broker.store.queries import approval_queries, conflicts, exports, group_queries, job_queries, routing
+from anvilmq_broker.store.queries import (
+    approval_queries,
+    conflicts,
+    exports,
+    group_queries,
+    job_queries,
+    routing,
+)
 
 
 class SqlStore:
@@ -30,7 +37,9 @@ class SqlStore:
 
     cache: Cache
 
-    def __init__(self, database: Database, *, rng: protocol.RandomSource, limits: Limits | None = None) -> None:
+    def __init__(
+        self, database: Database, *, rng: protocol.RandomSource, limits: Limits | None = None
+    ) -> None:
         self.database = database
         self.rng = rng
         self.limits = limits or Limits()
@@ -62,8 +71,8 @@ class SqlStore:
     def finish_restore(self, opening: protocol.Opening, now_ms: int, *, hold: bool = False) -> bool:
         """Requeue the active jobs of a restored database, and skip the ticks that may already have fired (rule 8.2).
 
-        With `hold`, the next engine starts on hold (rule 8.7). Return whether it will, which is also the case if the
-        data was already on hold.
+        With `hold`, the next engine starts on hold (rule 8.7). Return whether it will, which is
+        also the case if the data was already on hold.
         """
         # Each job moves to the front of its queue, so the oldest must be requeued last.
         leases = sorted(opening.leases, key=lambda lease: -lease.number)
@@ -147,7 +156,12 @@ class SqlStore:
     def blocked_jobs(self, low: int = 0, high: int = 2**53 - 1) -> list[Blocked]:
         rows = self._require_open().run("blocked_jobs", low, high, protocol.MAX_BLOCKED_JOBS)
         return [
-            Blocked(JobRef(number, created_ms), self.cache.queue_names[queue_id], scheduler or "", *details)
+            Blocked(
+                JobRef(number, created_ms),
+                self.cache.queue_names[queue_id],
+                scheduler or "",
+                *details,
+            )
             for number, created_ms, queue_id, scheduler, *details in rows
         ]
 
@@ -170,20 +184,27 @@ class SqlStore:
         )
 
     def limits_strictly(self, queues: Iterable[str]) -> bool:
-        return bool(self.cache.strictly_limited) and not self.cache.strictly_limited.isdisjoint(queues)
+        return bool(self.cache.strictly_limited) and not self.cache.strictly_limited.isdisjoint(
+            queues
+        )
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         return ready_queue.waiting_since_ms(self._require_open(), self.cache.queues, now_ms)
 
     def group_wait_ages_ms(self, now_ms: int) -> dict[str, int]:
-        waits = group_queries.longest_waits(self.cache, self._require_open(), self.cache.queues, now_ms)
+        waits = group_queries.longest_waits(
+            self.cache, self._require_open(), self.cache.queues, now_ms
+        )
         return {queue: wait.age_ms for queue, wait in waits.items()}
 
     def prune_at_ms(self) -> int | None:
         return retention_timers.next_due(self.cache, self._require_open(), self.limits.max_events)
 
     def should_free_space(self) -> bool:
-        return bool(self._require_open().bytes_to_free() and retention_timers.expendable_keys(self.cache, self.cache))
+        return bool(
+            self._require_open().bytes_to_free()
+            and retention_timers.expendable_keys(self.cache, self.cache)
+        )
 
     def accepts_adds(self) -> bool:
         return self._require_open().has_capacity()
@@ -203,7 +224,9 @@ class SqlStore:
     def violations(self) -> list[str]:
         """Return every violated invariant. This scans whole tables."""
         db = self._require_open()
-        return invariants.violations(db, structural_only=False) + invariants.wrong_hints(db, self.cache.queues.values())
+        return invariants.violations(db, structural_only=False) + invariants.wrong_hints(
+            db, self.cache.queues.values()
+        )
 
     def _require_open(self) -> Database:
         if not self._is_open:

@@ -33,7 +33,9 @@ _UNFINISHED: Final = frozenset(State) - TERMINAL
 class Transaction:
     """Gives handlers the database, the current time, and a view of the cache that includes staged changes."""
 
-    def __init__(self, db: Database, cache: Cache, now_ms: int, rng: protocol.RandomSource, limits: Limits) -> None:
+    def __init__(
+        self, db: Database, cache: Cache, now_ms: int, rng: protocol.RandomSource, limits: Limits
+    ) -> None:
         self.db = db
         self.cache = cache
         self.now_ms = now_ms
@@ -57,13 +59,15 @@ class Transaction:
         self._backlogged: set[int] = set()
         """IDs of the queues whose next ready time is UNKNOWN, but which this transaction treats as having a due job."""
         self._pristine = True
-        # The context must not refer back to the transaction, so that reference counting alone can free it.
+        # The context must not refer back to the transaction, so that reference counting alone can
+        # free it.
         self.context = Context(now_ms, rng.spread, self.staged.take_front)
 
     def begin(self) -> None:
         """Start the database transaction.
 
-        If another broker has taken over, or after a restore, this or a later call before the commit raises Fenced.
+        If another broker has taken over, or after a restore, this or a later call before the commit
+        raises Fenced.
         """
         cache = self.cache
         self.db.begin()
@@ -91,12 +95,20 @@ class Transaction:
 
     def queue_name(self, queue_id: int) -> str:
         name = self.cache.queue_names.get(queue_id)
-        return name if name is not None else next(q.name for q in self.staged.new.values() if q.id == queue_id)
+        return (
+            name
+            if name is not None
+            else next(q.name for q in self.staged.new.values() if q.id == queue_id)
+        )
 
     def controls(self, queue: Queue) -> QueueControls:
         """Return the queue's settings, pauses and owner, including this transaction's changes."""
         controls = self.staged.controls.get(queue.id, queue.controls)
-        return self.cache.with_worker_limits(queue.name, controls) if self.cache.worker_limits else controls
+        return (
+            self.cache.with_worker_limits(queue.name, controls)
+            if self.cache.worker_limits
+            else controls
+        )
 
     def is_throttled(self, queue: Queue) -> bool:
         """Return whether the queue is paused or has a concurrency or rate limit."""
@@ -112,7 +124,9 @@ class Transaction:
     def has_size_limit(self, jobs: Iterable[NewJob]) -> bool:
         """Return whether any of the jobs is for a queue with a size limit."""
         limited = self.cache.size_limited
-        return bool(self.limits.max_queue_jobs or (limited and any(job.queue in limited for job in jobs)))
+        return bool(
+            self.limits.max_queue_jobs or (limited and any(job.queue in limited for job in jobs))
+        )
 
     def ready_hint(self, queue: Queue) -> int:
         """Return a lower bound for the queue's next ready time, without querying the database."""
@@ -249,10 +263,14 @@ class Transaction:
 
     def attempt(self, action: Callable[[], T]) -> T:
         """Run `action`, and undo all of its changes if it raises a containable error. Calls can be nested."""
-        # A savepoint copies every page that changes. If nothing has been written yet, it is cheaper to restart the
-        # transaction on failure.
+        # A savepoint copies every page that changes. If nothing has been written yet, it is cheaper
+        # to restart the transaction on failure.
         can_restart, self._pristine = self._pristine, False
-        snapshot, logged, taken = None if can_restart else self.staged.copy(), self.log.mark(), self._slots.mark()
+        snapshot, logged, taken = (
+            None if can_restart else self.staged.copy(),
+            self.log.mark(),
+            self._slots.mark(),
+        )
         if not can_restart:
             # An error from an earlier, deferred statement must not be attributed to this action.
             self.db.flush()

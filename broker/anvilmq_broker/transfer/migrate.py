@@ -103,38 +103,52 @@ def _explained() -> Iterator[None]:
     try:
         yield
     except StorageFull as error:
-        raise StartupError("storage_full", f"a disk is full ({error}): free some space and try again") from error
+        raise StartupError(
+            "storage_full", f"a disk is full ({error}): free some space and try again"
+        ) from error
     except StoreError as error:
         raise StartupError(
-            "migration_interrupted", f"the migration did not finish ({error}): run the same command again"
+            "migration_interrupted",
+            f"the migration did not finish ({error}): run the same command again",
         ) from error
 
 
 def _open_stores(options: Options, stack: ExitStack) -> tuple[SqliteTables, PostgresTables]:
     data_dir, lock_wait_s = Path(options.data_dir), options.lock_wait / 1000
     file = FileDatabase(
-        data_dir, lock_wait_s=lock_wait_s, allow_filesystem=options.allow_filesystem, connect=StdlibConnection
+        data_dir,
+        lock_wait_s=lock_wait_s,
+        allow_filesystem=options.allow_filesystem,
+        connect=StdlibConnection,
     )
     postgres = create_postgres(options)
     # Open the source first, so that no target is created for a mistyped source.
     if options.to == "postgres":
         if _is_missing(data_dir / volume.DATABASE):
-            raise StartupError("source_missing", f"{data_dir} contains no database: check --data-dir")
+            raise StartupError(
+                "source_missing", f"{data_dir} contains no database: check --data-dir"
+            )
         _open(file, stack)
         _open(postgres, stack)
     else:
         _open(postgres, stack)
-        if postgres.execute("SELECT 1 FROM engine WHERE epoch = 0") and not transfer_marker.load(postgres).dataset:
+        if (
+            postgres.execute("SELECT 1 FROM engine WHERE epoch = 0")
+            and not transfer_marker.load(postgres).dataset
+        ):
             raise StartupError(
-                "source_missing", "no broker has used this PostgreSQL schema: check the URL and --postgres-schema"
+                "source_missing",
+                "no broker has used this PostgreSQL schema: check the URL and --postgres-schema",
             )
         if _is_missing(data_dir / volume.DATABASE):
-            # Opening the target creates it, so reject the migration first. A new target has no migration to resume.
+            # Opening the target creates it, so reject the migration first. A new target has no
+            # migration to resume.
             transfer_marker.require_active(postgres)
             volume.check_mount(data_dir, options.allow_filesystem)
         _open(file, stack)
     if options.durability == "relaxed":
-        # The copy must be on disk before the source is retired, even if the broker does not wait for its own writes.
+        # The copy must be on disk before the source is retired, even if the broker does not wait
+        # for its own writes.
         postgres.execute("SET synchronous_commit = on")
     return SqliteTables(file), PostgresTables(postgres)
 

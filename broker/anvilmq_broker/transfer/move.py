@@ -33,7 +33,9 @@ class Progress(NamedTuple):
 OnProgress = Callable[[Progress], None]
 
 
-def move(source: TableAccess, target: TableAccess, tables: Sequence[Table], on_progress: OnProgress) -> bool:
+def move(
+    source: TableAccess, target: TableAccess, tables: Sequence[Table], on_progress: OnProgress
+) -> bool:
     """Run or finish a migration. Return False if it had already finished."""
     origin, destination = transfer_marker.load(source.db), transfer_marker.load(target.db)
     if origin.state == "retired" and origin.copy == destination.copy:
@@ -58,7 +60,11 @@ def move(source: TableAccess, target: TableAccess, tables: Sequence[Table], on_p
 
 def require_empty(db: Database, tables: Sequence[Table]) -> None:
     """Raise StartupError if the target holds data."""
-    if used := [table.name for table in tables if table.name not in _BOOKKEEPING_TABLES and _count(db, table)]:
+    if used := [
+        table.name
+        for table in tables
+        if table.name not in _BOOKKEEPING_TABLES and _count(db, table)
+    ]:
         raise StartupError(
             "target_not_empty",
             f"the target already contains other data (table {used[0]} has rows): check the direction in --to, or "
@@ -86,7 +92,8 @@ def _copy_and_verify(
             raise _verification_failed(f"table {table.name} differs from the source")
 
     on_progress(Progress("check"))
-    # A broker serves despite a wrong derived value, such as a count, so only structural violations block a migration.
+    # A broker serves despite a wrong derived value, such as a count, so only structural violations
+    # block a migration.
     if violations := invariants.violations(target.db, structural_only=True):
         raise _verification_failed("; ".join(violations))
 

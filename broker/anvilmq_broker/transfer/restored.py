@@ -11,7 +11,9 @@ from anvilmq_broker.store.store import SqlStore
 from anvilmq_broker.transfer.migrate import Options, create_postgres
 
 
-def finish_restore(options: Options, now_ms: int, rng: RandomSource, *, hold: bool) -> tuple[int, bool]:
+def finish_restore(
+    options: Options, now_ms: int, rng: RandomSource, *, hold: bool
+) -> tuple[int, bool]:
     """Requeue the active jobs and skip past ticks in one transaction.
 
     Returns:

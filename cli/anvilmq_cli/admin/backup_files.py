@@ -25,14 +25,22 @@ def read_backup(cli: Cli, source: str, data_dir: str | None, *, hold: bool) -> d
         return _run(cli, lambda show: verify(source, show))
     rng = SystemRandomSource()
     return _run(
-        cli, lambda show: restore(source, Path(data_dir), now_ms=cli.now_ms(), rng=rng, hold=hold, on_progress=show)
+        cli,
+        lambda show: restore(
+            source, Path(data_dir), now_ms=cli.now_ms(), rng=rng, hold=hold, on_progress=show
+        ),
     )
 
 
 def salvage_database(cli: Cli, data_dir: str, location: str) -> dict[str, Any]:
     """Back up the readable part of a database, and return a JSON summary."""
     rng = SystemRandomSource()
-    return _run(cli, lambda show: salvage(Path(data_dir), location, now_ms=cli.now_ms(), rng=rng, on_progress=show))
+    return _run(
+        cli,
+        lambda show: salvage(
+            Path(data_dir), location, now_ms=cli.now_ms(), rng=rng, on_progress=show
+        ),
+    )
 
 
 def _run(cli: Cli, operation: Callable[[OnProgress], msgspec.Struct]) -> dict[str, Any]:

@@ -17,10 +17,17 @@ from anvilmq_cli.input.options import option
 async def dashboard(
     cli: Cli,
     *,
-    host: Annotated[str, option("--host ADDRESS", "Address to listen on. Use :: for all interfaces.")] = "127.0.0.1",
+    host: Annotated[
+        str, option("--host ADDRESS", "Address to listen on. Use :: for all interfaces.")
+    ] = "127.0.0.1",
     port: Annotated[
         int | None,
-        option("--port N", "Port to listen on. Defaults to 8780, or a free port if that is in use.", min=0, max=65_535),
+        option(
+            "--port N",
+            "Port to listen on. Defaults to 8780, or a free port if that is in use.",
+            min=0,
+            max=65_535,
+        ),
     ] = None,
     allowed_hosts: Annotated[
         list[str] | None,
@@ -31,10 +38,17 @@ async def dashboard(
         ),
     ] = None,
     allow_anonymous: Annotated[
-        bool, option("--allow-anonymous", "Serve other machines even if the broker does not require tokens.")
+        bool,
+        option(
+            "--allow-anonymous", "Serve other machines even if the broker does not require tokens."
+        ),
     ] = False,
     base_path: Annotated[
-        str, option("--base-path PATH", "Path prefix under which a proxy serves the dashboard, such as /anvilmq.")
+        str,
+        option(
+            "--base-path PATH",
+            "Path prefix under which a proxy serves the dashboard, such as /anvilmq.",
+        ),
     ] = "",
     trusted_proxies: Annotated[
         list[str] | None,
@@ -47,7 +61,8 @@ async def dashboard(
         str, option("--token-header NAME", "Header in which a trusted proxy sends the token.")
     ] = "Authorization",
     groups_header: Annotated[
-        str, option("--groups-header NAME", "Header in which a trusted proxy lists the user's groups.")
+        str,
+        option("--groups-header NAME", "Header in which a trusted proxy lists the user's groups."),
     ] = "X-Forwarded-Groups",
     group_tokens: Annotated[
         list[str] | None,
@@ -57,7 +72,8 @@ async def dashboard(
         ),
     ] = None,
     api: Annotated[
-        bool, option("--api", "Also serve the HTTP API under /api/v1.", envvar="ANVILMQ_DASHBOARD_API")
+        bool,
+        option("--api", "Also serve the HTTP API under /api/v1.", envvar="ANVILMQ_DASHBOARD_API"),
     ] = False,
     log_url: Annotated[
         str,
@@ -80,24 +96,36 @@ async def dashboard(
 
     for name in allowed_hosts or ():
         if not re.fullmatch(r"[A-Za-z0-9*._-]+", name):
-            raise exits.UsageError("--allowed-host", f"must be a host name without a scheme or port, got {name!r}")
+            raise exits.UsageError(
+                "--allowed-host", f"must be a host name without a scheme or port, got {name!r}"
+            )
     try:
         from anvilmq_dashboard import server
         from anvilmq_dashboard.presentation import log_links
         from anvilmq_dashboard.web.base_path import PATTERN
         from anvilmq_dashboard.web.proxy import TrustedProxy
     except ModuleNotFoundError as error:
-        raise exits.CommandExit(exits.FAILED, f"error: {missing_dependency(error, 'dashboard')}") from error
+        raise exits.CommandExit(
+            exits.FAILED, f"error: {missing_dependency(error, 'dashboard')}"
+        ) from error
     if not PATTERN.fullmatch(base_path := base_path.rstrip("/")):
         raise exits.UsageError("--base-path", f"must be a path such as /anvilmq, got {base_path!r}")
     if log_url and not log_links.PATTERN.fullmatch(log_url):
-        raise exits.UsageError("--log-url", "must be a URL without spaces, such as https://logs.example.com/?pod={pod}")
+        raise exits.UsageError(
+            "--log-url", "must be a URL without spaces, such as https://logs.example.com/?pod={pod}"
+        )
     try:
         networks = [ipaddress.ip_network(text, strict=False) for text in trusted_proxies or ()]
     except ValueError as error:
-        raise exits.UsageError("--trusted-proxy", f"{error}; use a form such as 10.0.0.0/16") from error
-    if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or (token_header != "Authorization" and not networks):
-        raise exits.UsageError("--token-header", "must be a header name, and requires --trusted-proxy")
+        raise exits.UsageError(
+            "--trusted-proxy", f"{error}; use a form such as 10.0.0.0/16"
+        ) from error
+    if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or (
+        token_header != "Authorization" and not networks
+    ):
+        raise exits.UsageError(
+            "--token-header", "must be a header name, and requires --trusted-proxy"
+        )
     if not re.fullmatch(r"[A-Za-z0-9-]+", groups_header):
         raise exits.UsageError("--groups-header", f"must be a header name, got {groups_header!r}")
     groups = _parse_group_tokens(group_tokens or [], has_proxy=bool(networks))
@@ -105,7 +133,9 @@ async def dashboard(
     try:
         listener = server.listen(host, port)
     except (OSError, TypeError) as error:
-        raise exits.UsageError("", f"cannot listen: {error}; choose another --host or --port") from error
+        raise exits.UsageError(
+            "", f"cannot listen: {error}; choose another --host or --port"
+        ) from error
     stopped = asyncio.Event()
     async with server.serve(
         listener,
@@ -118,7 +148,9 @@ async def dashboard(
         api=api,
         log_url=log_url,
     ) as url:
-        with contextlib.suppress(NotImplementedError):  # On Windows, Ctrl-C cancels this task instead.
+        with contextlib.suppress(
+            NotImplementedError
+        ):  # On Windows, Ctrl-C cancels this task instead.
             for number in (signal.SIGINT, signal.SIGTERM):
                 asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         cli.terminal.out(url)
@@ -131,7 +163,11 @@ def _parse_group_tokens(texts: list[str], *, has_proxy: bool) -> list[tuple[str,
     groups = [(group, Path(path)) for group, _, path in (text.rpartition("=") for text in texts)]
     for group, path in groups:
         if not group or "," in group or not has_proxy:
-            raise exits.UsageError("--group-token", "must be GROUP=FILE without a comma, and requires --trusted-proxy")
+            raise exits.UsageError(
+                "--group-token", "must be GROUP=FILE without a comma, and requires --trusted-proxy"
+            )
         if not path.is_file():
-            raise exits.UsageError("--group-token", f"{path} is not a file; save the token of group {group} there")
+            raise exits.UsageError(
+                "--group-token", f"{path} is not a file; save the token of group {group} there"
+            )
     return groups

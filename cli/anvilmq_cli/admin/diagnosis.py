@@ -31,9 +31,7 @@ _MIN_FREE_BYTES: Final = 256 << 20
 _FULL_BYTES: Final = 4 << 20
 _LOST_WRITES_SHOWN_MS: Final = 7 * 86_400_000
 _MAX_NAMES: Final = 5
-_NOT_READY_REMEDY: Final = (
-    "The broker has no active engine. Fetch /statusz from its HTTP port (9090 by default) to see the cause."
-)
+_NOT_READY_REMEDY: Final = "The broker has no active engine. Fetch /statusz from its HTTP port (9090 by default) to see the cause."
 _QUEUE_CHECKS: Final[dict[health.QueueCondition, tuple[str, str, str, str]]] = {
     "no_worker": (
         "workers",
@@ -47,9 +45,24 @@ _QUEUE_CHECKS: Final[dict[health.QueueCondition, tuple[str, str, str, str]]] = {
         "most attempts are failing",
         "Run `anvilmq job errors` to see the errors.",
     ),
-    "group_halted": ("groups", "", "a failed job has halted a group", "Run `anvilmq group list QUEUE --blocked`."),
-    "paused": ("pauses", "", "paused", "Run `anvilmq queue resume QUEUE` when the queue may continue."),
-    "backlog": ("backlog", "", "jobs have waited for over five minutes", "Add workers, or raise the queue's limits."),
+    "group_halted": (
+        "groups",
+        "",
+        "a failed job has halted a group",
+        "Run `anvilmq group list QUEUE --blocked`.",
+    ),
+    "paused": (
+        "pauses",
+        "",
+        "paused",
+        "Run `anvilmq queue resume QUEUE` when the queue may continue.",
+    ),
+    "backlog": (
+        "backlog",
+        "",
+        "jobs have waited for over five minutes",
+        "Add workers, or raise the queue's limits.",
+    ),
 }
 """For each condition, the name of the check, its text without and with the condition, and the remedy."""
 
@@ -88,7 +101,12 @@ async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
     except errors.SettingInvalid as error:
         yield Finding("settings", "failed", describe_error(error))
     except errors.Unauthenticated as error:
-        yield Finding("token", "failed", describe_error(error), "Set --token-file or ANVILMQ_TOKEN to a valid token.")
+        yield Finding(
+            "token",
+            "failed",
+            describe_error(error),
+            "Set --token-file or ANVILMQ_TOKEN to a valid token.",
+        )
     except errors.CallError as error:
         remedy = _NOT_READY_REMEDY if error.reason == "NOT_READY" else ""
         yield Finding("connection", "failed", describe_error(error), remedy)
@@ -96,14 +114,20 @@ async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
 
 def _check_operator(problem: str | None) -> Finding:
     if problem is None:
-        return Finding("operator", "skipped", "this check needs permission to list Deployments in all namespaces")
+        return Finding(
+            "operator",
+            "skipped",
+            "this check needs permission to list Deployments in all namespaces",
+        )
     # Jobs and schedules keep running without the operator, so this is not a failure.
     return Finding("operator", "warning" if problem else "ok", problem or "running")
 
 
 def _check_pool(pool: PoolReport) -> Finding:
     remedy = "" if pool.is_ready else f"Run `kubectl describe workerpool {pool.name}`."
-    return Finding("pool", "ok" if pool.is_ready else "warning", f"{pool.name}: {pool.summary}", remedy)
+    return Finding(
+        "pool", "ok" if pool.is_ready else "warning", f"{pool.name}: {pool.summary}", remedy
+    )
 
 
 async def _check_network(settings: Settings) -> AsyncIterator[Finding]:
@@ -112,13 +136,20 @@ async def _check_network(settings: Settings) -> AsyncIterator[Finding]:
     yield Finding("settings", "ok", detail)
     if not is_local(settings.host):
         if has_token and not settings.tls:
-            yield Finding("tls", "warning", "the token is sent unencrypted", "Enable TLS and use an anvilmqs:// URL.")
+            yield Finding(
+                "tls",
+                "warning",
+                "the token is sent unencrypted",
+                "Enable TLS and use an anvilmqs:// URL.",
+            )
         if variable := proxy_variable(settings.host):
             remedy = f"If the proxy cannot reach the broker, add {settings.host} to no_proxy."
             yield Finding("proxy", "warning", f"connections use the proxy in {variable}", remedy)
             # The proxy resolves the name, so a local lookup would prove nothing.
             return
-    records = await asyncio.to_thread(socket.getaddrinfo, settings.host, None, type=socket.SOCK_STREAM)
+    records = await asyncio.to_thread(
+        socket.getaddrinfo, settings.host, None, type=socket.SOCK_STREAM
+    )
     yield Finding("dns", "ok", _list_names([str(address[0]) for *_, address in records]))
 
 
@@ -128,17 +159,20 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
     info = await admin.get_server_info(system.GetServerInfoRequest())
     received_ms = cli.now_ms()
     yield Finding("connection", "ok", f"the broker responded in {received_ms - sent_ms} ms")
-    # The broker read its clock at some point during the call, so only a time outside that interval shows skew.
+    # The broker read its clock at some point during the call, so only a time outside that interval
+    # shows skew.
     skew_ms = max(sent_ms - info.now_at_ms, info.now_at_ms - received_ms)
     if skew_ms > _MAX_CLOCK_SKEW_MS:
         remedy = "Enable time synchronization on both machines."
-        yield Finding("clock", "warning", f"the broker's clock differs by {time_text.short(skew_ms)}", remedy)
+        yield Finding(
+            "clock", "warning", f"the broker's clock differs by {time_text.short(skew_ms)}", remedy
+        )
     else:
         yield Finding("clock", "ok", "in sync with the broker")
     for finding in _check_configuration(info):
         yield finding
-    # Each check comes with the names to report as skipped. The template check has none, because it reports only
-    # problems.
+    # Each check comes with the names to report as skipped. The template check has none, because it
+    # reports only problems.
     for names, check in (
         (["storage"], partial(_check_storage, info.now_at_ms)),
         (["workers", "attempts"], _check_queues),
@@ -150,10 +184,17 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
                 yield finding
         except errors.PermissionDenied as error:
             for name in names:
-                yield Finding(name, "skipped", describe_error(error), "Use a token with the read scope on all queues.")
+                yield Finding(
+                    name,
+                    "skipped",
+                    describe_error(error),
+                    "Use a token with the read scope on all queues.",
+                )
         except errors.Unimplemented:
             for name in names:
-                yield Finding(name, "skipped", "the broker does not support this check", "Upgrade the broker.")
+                yield Finding(
+                    name, "skipped", "the broker does not support this check", "Upgrade the broker."
+                )
 
 
 def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding]:
@@ -163,46 +204,67 @@ def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding
     else:
         remedy = "Upgrade the older one to use all features."
         yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
-    # An older broker omits these reports without any error, so warn here. The run_times feature stands in for them,
-    # because it arrived in the same release.
+    # An older broker omits these reports without any error, so warn here. The run_times feature
+    # stands in for them, because it arrived in the same release.
     if "run_times" not in info.features:
         missing = (
             "notices of failed backfills, metrics by job name, run IDs in the audit log, and reports of a run's time, "
             "of runs outside a limit and of runs that wait for a slot"
         )
-        yield Finding("features", "warning", f"{missing} need a newer broker", "Upgrade the broker to 0.7 or later.")
+        yield Finding(
+            "features",
+            "warning",
+            f"{missing} need a newer broker",
+            "Upgrade the broker to 0.7 or later.",
+        )
     limits = info.limits
     yield Finding(
-        "limits", "ok", f"{limits.max_payload_bytes:,} bytes per payload, {limits.max_flow_nodes:,} jobs per flow"
+        "limits",
+        "ok",
+        f"{limits.max_payload_bytes:,} bytes per payload, {limits.max_flow_nodes:,} jobs per flow",
     )
     if info.leader:
-        yield Finding("leader", "ok", f"{info.leader} (epoch {info.epoch}), reached through {info.replica}")
+        yield Finding(
+            "leader", "ok", f"{info.leader} (epoch {info.epoch}), reached through {info.replica}"
+        )
     if info.durability == system.DURABILITY_RELAXED:
         remedy = "Set the broker's durability to full."
         yield Finding("durability", "warning", "a power failure can lose acknowledged jobs", remedy)
     if info.restore_held_at_ms:
-        remedy = (
-            "Run `anvilmq admin resume` once you have repeated the signals and cancellations that the restore lost."
+        remedy = "Run `anvilmq admin resume` once you have repeated the signals and cancellations that the restore lost."
+        yield Finding(
+            "restore", "failed", "the broker is on hold after a restore, so no jobs start", remedy
         )
-        yield Finding("restore", "failed", "the broker is on hold after a restore, so no jobs start", remedy)
     if info.maintenance:
         remedy = "Run `anvilmq admin maintenance off` when the maintenance is finished."
-        yield Finding("maintenance", "failed", "the broker is not accepting or starting jobs", remedy)
+        yield Finding(
+            "maintenance", "failed", "the broker is not accepting or starting jobs", remedy
+        )
 
 
 async def _check_storage(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     storage = await admin.get_storage_info(system.GetStorageInfoRequest(skip_counts=True))
-    detail = f"{storage.database_bytes >> 20:,} MiB used, {storage.disk_free_bytes >> 20:,} MiB free"
+    detail = (
+        f"{storage.database_bytes >> 20:,} MiB used, {storage.disk_free_bytes >> 20:,} MiB free"
+    )
     if not storage.database_bytes:
         yield Finding("storage", "skipped", "this store does not use a data volume")
     elif storage.disk_free_bytes < _FULL_BYTES:
         remedy = "Expand the volume, or move other files, such as backups, off it. Even deleting jobs needs free space."
         yield Finding("storage", "failed", detail, remedy)
     elif storage.disk_free_bytes < max(_MIN_FREE_BYTES, storage.database_bytes // 5):
-        yield Finding("storage", "warning", detail, "Expand the volume, or remove old jobs with `anvilmq queue clean`.")
+        yield Finding(
+            "storage",
+            "warning",
+            detail,
+            "Expand the volume, or remove old jobs with `anvilmq queue clean`.",
+        )
     else:
         yield Finding("storage", "ok", detail)
-    if storage.lost_transactions and (age_ms := now_ms - storage.lost_writes_at_ms) < _LOST_WRITES_SHOWN_MS:
+    if (
+        storage.lost_transactions
+        and (age_ms := now_ms - storage.lost_writes_at_ms) < _LOST_WRITES_SHOWN_MS
+    ):
         cause, remedy = (
             ("a damaged write-ahead log", "check the disk")
             if storage.database_bytes
@@ -211,7 +273,12 @@ async def _check_storage(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
         detail = f"{cause} lost at least {storage.lost_transactions:,} acknowledged transactions {time_text.short(age_ms)} ago"
         yield Finding("writes", "warning", detail, f"Add the missing jobs again, and {remedy}.")
     if storage.last_backup_error:
-        yield Finding("backup", "failed", storage.last_backup_error, "Fix the cause, then run `anvilmq admin backup`.")
+        yield Finding(
+            "backup",
+            "failed",
+            storage.last_backup_error,
+            "Fix the cause, then run `anvilmq admin backup`.",
+        )
 
 
 async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
@@ -233,23 +300,39 @@ async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
             detail = f"Job {queue.blocked.job_id} is held, because {queue.blocked.message}"
             yield Finding("blocked", "warning", f"at least one job is held: {queue.queue}", detail)
             continue
-        yield Finding("blocked", "warning", f"a running job is blocked: {queue.queue}", f"Its worker reports {cause}")
-    for queue in [queue for queue in queues if "group_held" in conditions[queue.queue]][:_MAX_NAMES]:
+        yield Finding(
+            "blocked",
+            "warning",
+            f"a running job is blocked: {queue.queue}",
+            f"Its worker reports {cause}",
+        )
+    for queue in [queue for queue in queues if "group_held" in conditions[queue.queue]][
+        :_MAX_NAMES
+    ]:
         wait = queue.group_wait
         detail = f"jobs have waited {time_text.short(wait.age_ms)} behind job {wait.holder_job_id} in group {wait.group_id!r}"
-        yield Finding("groups", "warning", f"{detail}: {queue.queue}", f"Run `anvilmq job why {wait.holder_job_id}`.")
+        yield Finding(
+            "groups",
+            "warning",
+            f"{detail}: {queue.queue}",
+            f"Run `anvilmq job why {wait.holder_job_id}`.",
+        )
 
 
 async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
     unhealthy = [
         scheduler.name
-        async for page in pages(admin.list_schedulers, ListSchedulersRequest(), lambda page: page.schedulers, None)
+        async for page in pages(
+            admin.list_schedulers, ListSchedulersRequest(), lambda page: page.schedulers, None
+        )
         for scheduler in page.schedulers
         if set(health.scheduler_conditions(scheduler)) - {"suspended"}
     ]
     if unhealthy:
         remedy = "Run `anvilmq schedule get NAME` to see the cause."
-        yield Finding("schedules", "warning", f"stopped or failing: {_list_names(unhealthy)}", remedy)
+        yield Finding(
+            "schedules", "warning", f"stopped or failing: {_list_names(unhealthy)}", remedy
+        )
     else:
         yield Finding("schedules", "ok", "no schedule reports a problem")
 
@@ -257,14 +340,23 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
 async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     """Yield each template's warnings, and the problems of runs that wait for its concurrency slots."""
     slot_lines = SlotLines(admin, now_ms)
-    async for page in pages(admin.list_flow_templates, ListFlowTemplatesRequest(), lambda page: page.templates, None):
+    async for page in pages(
+        admin.list_flow_templates, ListFlowTemplatesRequest(), lambda page: page.templates, None
+    ):
         for template in page.templates:
             for warning in template.warnings:
-                yield Finding("templates", "warning", f"{template.name}: {warning}", "Correct and apply the template.")
+                yield Finding(
+                    "templates",
+                    "warning",
+                    f"{template.name}: {warning}",
+                    "Correct and apply the template.",
+                )
             if template.HasField("concurrency"):
                 async for detail, remedy in slot_lines.problems(template.name):
                     yield Finding("slots", "warning", detail, remedy)
 
 
 def _list_names(names: list[str]) -> str:
-    return ", ".join(names[:_MAX_NAMES]) + (f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else "")
+    return ", ".join(names[:_MAX_NAMES]) + (
+        f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    )

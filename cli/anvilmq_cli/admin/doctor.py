@@ -31,4 +31,6 @@ async def doctor(cli: Cli) -> int:
             cli.terminal.out(finding.check)
     if output_format in {Format.JSON, Format.YAML}:
         cli.printer.value({"checks": msgspec.to_builtins(findings)})
-    return exits.FAILED if any(finding.status == "failed" for finding in findings) else exits.SUCCESS
+    return (
+        exits.FAILED if any(finding.status == "failed" for finding in findings) else exits.SUCCESS
+    )

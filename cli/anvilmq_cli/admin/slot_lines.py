@@ -41,9 +41,14 @@ class SlotLines:
 
     async def _examine(self, template: str) -> AsyncIterator[Problem]:
         """Yield a problem for runs that the limit does not count, for a long wait for slots, and for a deadlock."""
-        runs = (await self._admin.get_flow_template(GetFlowTemplateRequest(name=template))).template.runs
+        runs = (
+            await self._admin.get_flow_template(GetFlowTemplateRequest(name=template))
+        ).template.runs
         if runs.uncounted:
-            yield Problem(f"{template}: {job_reasons.uncounted_runs(runs.uncounted)}", "Wait for them, or cancel them.")
+            yield Problem(
+                f"{template}: {job_reasons.uncounted_runs(runs.uncounted)}",
+                "Wait for them, or cancel them.",
+            )
         if not runs.waiting:
             return
         oldest = (await self._admin.get_job(GetJobRequest(job_id=runs.oldest_waiting_job_id))).job
@@ -51,7 +56,8 @@ class SlotLines:
             return  # It has stopped waiting since the template was read.
         waited_ms = self._now_ms - oldest.wait.since_at_ms
         if runs.waiting >= _LONG_LINE or waited_ms >= _LONG_WAIT_MS:
-            # The broker examines only 1,000 unfinished runs, including those that hold slots, so more may wait.
+            # The broker examines only 1,000 unfinished runs, including those that hold slots, so
+            # more may wait.
             count = "1 run is" if runs.waiting == 1 else f"{runs.waiting:,} runs are"
             yield Problem(
                 f"{template}: at least {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",
@@ -68,20 +74,30 @@ class SlotLines:
     async def _find_cycle(self, waiter: Job) -> list[str]:
         """Return the IDs of the flows that wait for each other's slots, or an empty list if no deadlock is found.
 
-        The search goes from `waiter` to the run that holds its slot, then to the run that this holder waits for, and so
-        on. Reaching a holder twice shows a cycle.
+        The search goes from `waiter` to the run that holds its slot, then to the run that this
+        holder waits for, and so on. Reaching a holder twice shows a cycle.
         """
         flow_by_holder: dict[str, str] = {}
         holder_id = waiter.wait.holder_job_id
-        while holder_id and holder_id not in flow_by_holder and len(flow_by_holder) < _MAX_FOLLOWED_RUNS:
+        while (
+            holder_id
+            and holder_id not in flow_by_holder
+            and len(flow_by_holder) < _MAX_FOLLOWED_RUNS
+        ):
             request = flow_steps.whole_flow(holder_id)
             request.from_root = False
             holder = (await self._admin.get_flow(request)).root
             flow_by_holder[holder_id] = holder.job.flow_id
-            waits = [node.job.wait for node in proto_values.walk(holder) if flow_steps.awaits_slot(node.job)]
+            waits = [
+                node.job.wait
+                for node in proto_values.walk(holder)
+                if flow_steps.awaits_slot(node.job)
+            ]
             # A loop's items can wait for each other's slots in turn, which is no cycle.
             inside = {node.job.job_id for node in proto_values.walk(holder)}
-            outside_holders = [wait.holder_job_id for wait in waits if wait.holder_job_id not in inside]
+            outside_holders = [
+                wait.holder_job_id for wait in waits if wait.holder_job_id not in inside
+            ]
             if not outside_holders:
                 return []
             holder_id = outside_holders[0]

@@ -25,7 +25,11 @@ T = TypeVar("T")
 
 _POLL_S: Final = 0.25
 _Source = Annotated[
-    str, argument("SOURCE", "Path or s3:// URL of a backup. For a directory or S3 prefix, the newest backup is used.")
+    str,
+    argument(
+        "SOURCE",
+        "Path or s3:// URL of a backup. For a directory or S3 prefix, the newest backup is used.",
+    ),
 ]
 
 
@@ -46,7 +50,11 @@ async def storage(cli: Cli) -> None:
 
 
 async def backup(
-    cli: Cli, *, label: Annotated[str | None, option("--label TEXT", "Text to append to the backup's name.")] = None
+    cli: Cli,
+    *,
+    label: Annotated[
+        str | None, option("--label TEXT", "Text to append to the backup's name.")
+    ] = None,
 ) -> None:
     """Back up a running broker and print the backup's path.
 
@@ -56,7 +64,9 @@ async def backup(
     from anvilmq_proto.v1.system_service_pb2 import CreateBackupRequest
 
     async with cli.admin() as admin:
-        response = await _with_progress(cli, admin, admin.create_backup(CreateBackupRequest(label=label)))
+        response = await _with_progress(
+            cli, admin, admin.create_backup(CreateBackupRequest(label=label))
+        )
     cli.printer.ids([f"{response.location.rstrip('/')}/{response.path}"], response)
 
 
@@ -73,9 +83,12 @@ def restore(
     cli: Cli,
     source: _Source,
     *,
-    data_dir: Annotated[str, option("--data-dir DIR", "New or empty data directory to restore into.")],
+    data_dir: Annotated[
+        str, option("--data-dir DIR", "New or empty data directory to restore into.")
+    ],
     hold: Annotated[
-        bool, option("--hold", "Start no job and pass no timeout or tick until `anvilmq admin resume`.")
+        bool,
+        option("--hold", "Start no job and pass no timeout or tick until `anvilmq admin resume`."),
     ] = False,
 ) -> None:
     """Verify a backup and restore it into a new data directory.
@@ -86,14 +99,18 @@ def restore(
     _print_summary(cli, summary, f"restored {summary['source']} into {data_dir}")
     cli.terminal.note("jobs that finished after this backup was taken will run again")
     if summary["onHold"]:
-        cli.terminal.note("a broker on this data stays on hold until you run `anvilmq admin resume`")
+        cli.terminal.note(
+            "a broker on this data stays on hold until you run `anvilmq admin resume`"
+        )
 
 
 def salvage(
     cli: Cli,
     data_dir: Annotated[str, argument("DATA_DIR", "Data directory of a stopped broker.")],
     *,
-    to: Annotated[str, option("--to LOCATION", "Directory or s3:// prefix in which to store the backup.")],
+    to: Annotated[
+        str, option("--to LOCATION", "Directory or s3:// prefix in which to store the backup.")
+    ],
 ) -> None:
     """Make a backup from the readable part of a damaged database.
 
@@ -117,8 +134,18 @@ def salvage(
     for flow in summary["lostFlows"]:
         flow["state"] = JobState.Name(flow["state"])
     if lost and cli.printer.format.is_table:
-        fields = {"LOST JOB": "job_id", "QUEUE": "queue", "NAME": "name", "KEY": "idempotency_key", "FLOW": "flow_id"}
-        tables.print_table(cli.terminal, [tables.Column(title, attrgetter(key)) for title, key in fields.items()], lost)
+        fields = {
+            "LOST JOB": "job_id",
+            "QUEUE": "queue",
+            "NAME": "name",
+            "KEY": "idempotency_key",
+            "FLOW": "flow_id",
+        }
+        tables.print_table(
+            cli.terminal,
+            [tables.Column(title, attrgetter(key)) for title, key in fields.items()],
+            lost,
+        )
     _print_summary(cli, summary, f"{len(lost):,} lost, and the rest saved to {summary['source']}")
     for warning in summary["warnings"]:
         cli.terminal.error(f"warning: {warning}")
@@ -139,20 +166,31 @@ async def resume(cli: Cli) -> None:
                 f"a restore's hold needs a newer broker than {info.version}. Upgrade the broker."
             )
         response = await admin.resume_broker(ResumeBrokerRequest())
-    cli.terminal.note("the broker has resumed" if response.resumed else "the broker was not on hold")
+    cli.terminal.note(
+        "the broker has resumed" if response.resumed else "the broker was not on hold"
+    )
 
 
 def migrate(
     cli: Cli,
     *,
     to: Annotated[str, option("--to postgres|libsql", "Store to move the data to.")],
-    data_dir: Annotated[str | None, option("--data-dir DIR", "Data directory of the libsql store.")] = None,
-    postgres_schema: Annotated[str | None, option("--postgres-schema NAME", "PostgreSQL schema to use.")] = None,
+    data_dir: Annotated[
+        str | None, option("--data-dir DIR", "Data directory of the libsql store.")
+    ] = None,
+    postgres_schema: Annotated[
+        str | None, option("--postgres-schema NAME", "PostgreSQL schema to use.")
+    ] = None,
     postgres_ca_file: Annotated[
-        str | None, option("--postgres-ca-file FILE", "CA certificates for verifying the PostgreSQL server.")
+        str | None,
+        option("--postgres-ca-file FILE", "CA certificates for verifying the PostgreSQL server."),
     ] = None,
     check: Annotated[
-        bool, option("--check", "Only create and check the tables in PostgreSQL. The broker can keep running.")
+        bool,
+        option(
+            "--check",
+            "Only create and check the tables in PostgreSQL. The broker can keep running.",
+        ),
     ] = False,
 ) -> None:
     """Move a stopped broker's data between libSQL and PostgreSQL.
@@ -171,8 +209,14 @@ def migrate(
     except ModuleNotFoundError as error:
         from anvilmq_common.install import missing_dependency
 
-        raise exits.CommandExit(exits.FAILED, f"error: {missing_dependency(error, 'postgres')}") from error
-    flags = {"data_dir": data_dir, "postgres_schema": postgres_schema, "postgres_ca_file": postgres_ca_file}
+        raise exits.CommandExit(
+            exits.FAILED, f"error: {missing_dependency(error, 'postgres')}"
+        ) from error
+    flags = {
+        "data_dir": data_dir,
+        "postgres_schema": postgres_schema,
+        "postgres_ca_file": postgres_ca_file,
+    }
     migrate_store(cli, to, flags, check_only=check)
 
 
@@ -188,18 +232,26 @@ async def compact(
 
     async with cli.admin() as admin:
         try:
-            # Try to compact first, in case maintenance mode is already on. This also reports a missing permission or
-            # an unsupported store before the broker is paused.
-            response = await _with_progress(cli, admin, admin.compact_storage(pb.CompactStorageRequest()))
+            # Try to compact first, in case maintenance mode is already on. This also reports a
+            # missing permission or an unsupported store before the broker is paused.
+            response = await _with_progress(
+                cli, admin, admin.compact_storage(pb.CompactStorageRequest())
+            )
         except errors.CallError as error:
             if error.reason != "MAINTENANCE_REQUIRED":
                 raise
             info = await admin.get_storage_info(pb.GetStorageInfoRequest(skip_counts=True))
-            if not yes and not cli.terminal.confirm(f"Pause the broker to reclaim {_mib(info.reclaimable_bytes)}?"):
+            if not yes and not cli.terminal.confirm(
+                f"Pause the broker to reclaim {_mib(info.reclaimable_bytes)}?"
+            ):
                 raise exits.CommandExit(exits.FAILED, "nothing was changed") from None
             try:
-                await admin.set_maintenance(pb.SetMaintenanceRequest(enabled=True, reason="compaction"))
-                response = await _with_progress(cli, admin, admin.compact_storage(pb.CompactStorageRequest()))
+                await admin.set_maintenance(
+                    pb.SetMaintenanceRequest(enabled=True, reason="compaction")
+                )
+                response = await _with_progress(
+                    cli, admin, admin.compact_storage(pb.CompactStorageRequest())
+                )
             finally:
                 await admin.set_maintenance(pb.SetMaintenanceRequest(enabled=False))
     cli.printer.ids([f"reclaimed {_mib(response.freed_bytes)}"], response)
@@ -238,12 +290,16 @@ async def _with_progress(cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
                 # If the broker fails, the main call reports it.
                 with suppress(errors.CallError):
                     info = await admin.get_storage_info(GetStorageInfoRequest(skip_counts=True))
-                    phases.update(info.operation_step, info.operation_done_bytes, info.operation_total_bytes)
+                    phases.update(
+                        info.operation_step, info.operation_done_bytes, info.operation_total_bytes
+                    )
     finally:
         task.cancel()
 
 
-def _read_backup(cli: Cli, source: str, data_dir: str | None, *, hold: bool = False) -> dict[str, Any]:
+def _read_backup(
+    cli: Cli, source: str, data_dir: str | None, *, hold: bool = False
+) -> dict[str, Any]:
     if "" in (source, data_dir):
         raise exits.UsageError("--data-dir" if source else "SOURCE", "must not be empty")
     with _broker_extra():
@@ -259,12 +315,16 @@ def _broker_extra() -> Iterator[None]:
     except ModuleNotFoundError as error:
         from anvilmq_common.install import missing_dependency
 
-        raise exits.CommandExit(exits.FAILED, f"error: {missing_dependency(error, 'broker')}") from error
+        raise exits.CommandExit(
+            exits.FAILED, f"error: {missing_dependency(error, 'broker')}"
+        ) from error
 
 
 def _print_summary(cli: Cli, summary: dict[str, Any], sentence: str) -> None:
     if checks := ", ".join(summary.get("inconsistencies", ())):
-        cli.terminal.note(f"warning: some derived values are wrong ({checks}); a restore recomputes the counters")
+        cli.terminal.note(
+            f"warning: some derived values are wrong ({checks}); a restore recomputes the counters"
+        )
     if cli.printer.format.is_table:
         cli.terminal.out(f"{sentence} (jobs: {summary['jobCount']})")
     elif cli.printer.format is Format.NAME:
@@ -274,7 +334,11 @@ def _print_summary(cli: Cli, summary: dict[str, Any], sentence: str) -> None:
 
 
 def _details(info: GetStorageInfoResponse) -> list[tuple[str, str]]:
-    details = {"jobs": str(info.job_count), "receipts": str(info.receipt_count), "events": str(info.event_count)}
+    details = {
+        "jobs": str(info.job_count),
+        "receipts": str(info.receipt_count),
+        "events": str(info.event_count),
+    }
     if info.database_bytes:
         details |= {
             "database": _mib(info.database_bytes),
@@ -286,7 +350,9 @@ def _details(info: GetStorageInfoResponse) -> list[tuple[str, str]]:
             "running": info.operation and f"{info.operation} ({info.operation_step})",
         }
     if info.next_backup_at_ms:
-        details["next backup"] = f"{datetime.fromtimestamp(info.next_backup_at_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        details["next backup"] = (
+            f"{datetime.fromtimestamp(info.next_backup_at_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        )
     return [(name, value) for name, value in details.items() if value]
 
 

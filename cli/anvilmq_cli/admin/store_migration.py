@@ -42,7 +42,9 @@ def migrate_store(cli: Cli, to: str, flags: Mapping[str, str | None], *, check_o
     except SettingsInvalid as error:
         raise exits.CommandExit(exits.USAGE, f"error: {error}") from error
     except StartupError as error:
-        raise exits.CommandExit(_EXIT_CODES.get(error.reason, exits.FAILED), f"error: {error}") from error
+        raise exits.CommandExit(
+            _EXIT_CODES.get(error.reason, exits.FAILED), f"error: {error}"
+        ) from error
     if cli.printer.format.is_table:
         cli.terminal.out(str(result))
     elif cli.printer.format is Format.NAME:

@@ -39,7 +39,9 @@ async def version(
             info = await admin.get_server_info(GetServerInfoRequest())
     except errors.CallError as error:
         _print(cli, client_version, None)
-        raise exits.CommandExit(exits.for_error(error), f"error: {describe_error(error)}") from error
+        raise exits.CommandExit(
+            exits.for_error(error), f"error: {describe_error(error)}"
+        ) from error
     _print(cli, client_version, info)
     return exits.SUCCESS
 
@@ -55,7 +57,9 @@ def _print(cli: Cli, client_version: str, info: GetServerInfoResponse | None) ->
             cli.terminal.out(line)
     else:
         versions: dict[str, Any] = {"client": {"version": client_version}}
-        cli.printer.value(versions | ({"server": cli.printer.as_json(info)} if info is not None else {}))
+        cli.printer.value(
+            versions | ({"server": cli.printer.as_json(info)} if info is not None else {})
+        )
 
 
 def _server_lines(info: GetServerInfoResponse) -> list[str]:
@@ -73,4 +77,7 @@ def _server_lines(info: GetServerInfoResponse) -> list[str]:
         "maintenance": (info.maintenance_reason or "on") if info.maintenance else "",
         "restore": "on hold until `anvilmq admin resume`" if info.restore_held_at_ms else "",
     }
-    return [f"server   {info.version}", *(f"  {name}: {fact}" for name, fact in facts.items() if fact)]
+    return [
+        f"server   {info.version}",
+        *(f"  {name}: {fact}" for name, fact in facts.items() if fact),
+    ]

@@ -57,7 +57,9 @@ async def apply(
                 except errors.Unavailable:
                     raise
                 except errors.CallError as error:
-                    cli.terminal.error(f"error: {entry.where}: {entry.explain(describe_error(error))}")
+                    cli.terminal.error(
+                        f"error: {entry.where}: {entry.explain(describe_error(error))}"
+                    )
                     failures.append(error)
         finally:
             _print(cli, applied, view)

@@ -43,7 +43,9 @@ class Report:
         jobs = f"{'more than ' if is_capped else ''}{count_text(count)}"
         has_matches = count or is_capped
         if dry_run or not has_matches:
-            self._cli.terminal.note(f"{jobs} would be {self.success}" if has_matches else "no jobs match")
+            self._cli.terminal.note(
+                f"{jobs} would be {self.success}" if has_matches else "no jobs match"
+            )
             return False
         if ask and not self._cli.terminal.confirm(f"{self._verb.capitalize()} {jobs}?"):
             raise exits.CommandExit(exits.FAILED, f"nothing was {self.success}")
@@ -53,36 +55,46 @@ class Report:
     def progress(self, total: int | None) -> Iterator[Progress]:
         """Show progress, and explain how to continue after an error or Ctrl-C."""
         try:
-            with Progress(self._cli.terminal, self._cli.clock, self._verb, unit="jobs", total=total) as progress:
+            with Progress(
+                self._cli.terminal, self._cli.clock, self._verb, unit="jobs", total=total
+            ) as progress:
                 yield progress
         except (errors.AnvilError, asyncio.CancelledError) as error:
             if self.counts or not isinstance(error, errors.FailedPrecondition):
-                self._cli.terminal.error(f"stopped: {self._summary()} so far; run the same command again to continue")
+                self._cli.terminal.error(
+                    f"stopped: {self._summary()} so far; run the same command again to continue"
+                )
             raise
 
     async def run(self, admin: Admin, request: Request, total: int) -> None:
         """Send the request until the broker has processed every matching job."""
         pages = ActionPages(request)
-        # A cancellation has no SKIPPED outcome. It skips only jobs whose workers were already asked to stop, so those
-        # count as signalled.
+        # A cancellation has no SKIPPED outcome. It skips only jobs whose workers were already asked
+        # to stop, so those count as signalled.
         skipped = SKIPPED if SKIPPED in self._outcomes else "signalled"
         with self.progress(total) as progress:
             while pages.more:
                 await _send(admin, pages, progress)
-                # `pages.result` holds the totals so far, so the counts are replaced rather than added to.
-                self.counts = Counter({self.success: pages.result.changed, "signalled": pages.result.signalled})
+                # `pages.result` holds the totals so far, so the counts are replaced rather than
+                # added to.
+                self.counts = Counter(
+                    {self.success: pages.result.changed, "signalled": pages.result.signalled}
+                )
                 self.counts[skipped] += pages.result.skipped
         for reason, message in sorted(pages.result.skip_reasons.items()):
             self._cli.terminal.error(f"error: skipped a job: {message} ({reason})")
         for warning in pages.result.warnings:
             self._cli.terminal.error(f"warning: {warning}")
-        # Warn about each job that was not retried because its handler ran steps, such as a rollback, after the failure.
+        # Warn about each job that was not retried because its handler ran steps, such as a
+        # rollback, after the failure.
         self.warn_of_compensated(pages.result.compensated)
 
     def warn_of_compensated(self, job_ids: Iterable[str]) -> None:
         """Name the jobs that a retry or redrive skips because they ran steps after their failure."""
         for job_id in job_ids:
-            self._cli.terminal.error(f"warning: job {job_id} is skipped, because steps ran after its failure")
+            self._cli.terminal.error(
+                f"warning: job {job_id} is skipped, because steps ran after its failure"
+            )
 
     def finish(self) -> int:
         """Print the counts and return the exit code."""

@@ -19,10 +19,16 @@ MAX_PAGE_SIZE: Final = 1_000
 class PageFlags(TypedDict):
     """Options that select how much of a list to fetch."""
 
-    limit: Annotated[int | None, option("--limit N", "Maximum number of items to list. Defaults to 100.", min=1)]
+    limit: Annotated[
+        int | None, option("--limit N", "Maximum number of items to list. Defaults to 100.", min=1)
+    ]
     all: Annotated[bool, option("--all", "List all items.")]
     page_token: Annotated[
-        str | None, option("--page-token TOKEN", "Fetch the next page, using the token printed with the previous page.")
+        str | None,
+        option(
+            "--page-token TOKEN",
+            "Fetch the next page, using the token printed with the previous page.",
+        ),
     ]
 
 
@@ -45,7 +51,10 @@ M = TypeVar("M", bound="Message")
 
 
 async def pages(
-    call: Callable[[Q], Awaitable[P]], request: Q, get_items: Callable[[P], Iterable[Any]], limit: int | None
+    call: Callable[[Q], Awaitable[P]],
+    request: Q,
+    get_items: Callable[[P], Iterable[Any]],
+    limit: int | None,
 ) -> AsyncIterator[P]:
     """Yield pages until `limit` items are fetched, or all pages if it is None. This modifies the request."""
     left = limit

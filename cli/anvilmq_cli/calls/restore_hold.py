@@ -13,7 +13,10 @@ async def warn(cli: Cli, admin: Admin) -> None:
     """Print a warning beside a table if the broker is on hold after a restore."""
     from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
-    if cli.printer.format.is_table and (await admin.get_server_info(GetServerInfoRequest())).restore_held_at_ms:
+    if (
+        cli.printer.format.is_table
+        and (await admin.get_server_info(GetServerInfoRequest())).restore_held_at_ms
+    ):
         cli.terminal.error(
             "warning: the broker is on hold after a restore, so no jobs start until `anvilmq admin resume`"
         )

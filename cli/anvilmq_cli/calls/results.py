@@ -50,7 +50,9 @@ async def print_log(cli: Cli, admin: Admin, job_id: str, *, follow: bool) -> Non
 
 def create_waiter(cli: Cli, admin: Admin) -> Waiter:
     """Create a waiter that honours --timeout."""
-    return Waiter(admin, cli.clock, Retrier(cli.clock, cli.terminal.note), timeout_s=cli.connection.timeout_s)
+    return Waiter(
+        admin, cli.clock, Retrier(cli.clock, cli.terminal.note), timeout_s=cli.connection.timeout_s
+    )
 
 
 def print_outcome(cli: Cli, job: types.Job) -> int:
@@ -66,7 +68,9 @@ def print_outcome(cli: Cli, job: types.Job) -> int:
     reason = proto_values.enum_label(types.FinishReason, job.finish_reason)
     why = job.finish_message or job_views.last_error(job)
     cli.terminal.error(
-        ": ".join(part for part in (f"job {job.job_id} {job_views.state_text(job)}", reason, why) if part)
+        ": ".join(
+            part for part in (f"job {job.job_id} {job_views.state_text(job)}", reason, why) if part
+        )
     )
     return exits.FAILED
 

@@ -19,7 +19,8 @@ RETRY_BUDGET_S: Final = 60.0
 class Retrier:
     """Retries transient errors for up to a minute, and calls `note` when an outage begins.
 
-    If the broker has never responded, the address is probably wrong, so the first error is raised immediately.
+    If the broker has never responded, the address is probably wrong, so the first error is raised
+    immediately.
     """
 
     def __init__(self, clock: Clock, note: Callable[[str], None]) -> None:
@@ -30,7 +31,11 @@ class Retrier:
     async def call(self, send: Callable[[], Awaitable[T]], until: float | None = None) -> T:
         """Call `send` until it succeeds, or raise its last error. `until` sets an earlier monotonic deadline."""
         started_at = self._clock.monotonic()
-        deadline = started_at + RETRY_BUDGET_S if until is None else min(until, started_at + RETRY_BUDGET_S)
+        deadline = (
+            started_at + RETRY_BUDGET_S
+            if until is None
+            else min(until, started_at + RETRY_BUDGET_S)
+        )
         noted = False
         while True:
             try:

@@ -31,8 +31,8 @@ _PAGE_SIZE: Final = 1_000
 class LogReader:
     """Reads a job's log incrementally.
 
-    The last page is fetched repeatedly until it is full, skipping lines that were already returned. A page token
-    marks a fixed position, so it stays valid when the broker drops old lines.
+    The last page is fetched repeatedly until it is full, skipping lines that were already returned.
+    A page token marks a fixed position, so it stays valid when the broker drops old lines.
     """
 
     def __init__(self, admin: Admin, job_id: str) -> None:
@@ -57,7 +57,9 @@ class LogReader:
 class Waiter:
     """Waits for a job for up to `timeout_s` seconds, or indefinitely if that is None."""
 
-    def __init__(self, admin: Admin, clock: Clock, retrier: Retrier, *, timeout_s: float | None) -> None:
+    def __init__(
+        self, admin: Admin, clock: Clock, retrier: Retrier, *, timeout_s: float | None
+    ) -> None:
         self._admin = admin
         self._clock = clock
         self._retrier = retrier
@@ -78,7 +80,9 @@ class Waiter:
         """
         while True:
             request = WaitJobRequest(
-                job_id=job_id, wait_ms=self._poll_ms(LOG_POLL_MS if on_poll else POLL_MS), view=JOB_VIEW_FULL
+                job_id=job_id,
+                wait_ms=self._poll_ms(LOG_POLL_MS if on_poll else POLL_MS),
+                view=JOB_VIEW_FULL,
             )
             response = await self._retrier.call(partial(self._poll, request), self._deadline)
             if on_poll is not None:
@@ -87,7 +91,9 @@ class Waiter:
                 return response.job
             if self._remaining_ms(self._deadline, POLL_MS) == 0:
                 why = await job_reasons.fetch_explanation(self._admin, job_id, self._clock.now_ms())
-                raise errors.WaitTimeout(f"timed out waiting for job {job_id}{', which is still ' if why else ''}{why}")
+                raise errors.WaitTimeout(
+                    f"timed out waiting for job {job_id}{', which is still ' if why else ''}{why}"
+                )
             if self._remaining_ms(self._note_at, POLL_MS) == 0:
                 self._note_at = None
                 await self._explain(response.job)
@@ -98,7 +104,8 @@ class Waiter:
         return await self._admin.wait_job(request, timeout_s=request.wait_ms / 1_000 + CALL_S)
 
     async def _explain(self, job: Job) -> None:
-        # The attempt number is 0 until the job really starts, even if a worker received and released it.
+        # The attempt number is 0 until the job really starts, even if a worker received and
+        # released it.
         if job.state in {JOB_STATE_WAITING, JOB_STATE_DELAYED} and not job.attempt:
             why = await job_reasons.fetch_explanation(self._admin, job.job_id, self._clock.now_ms())
             if why:

@@ -28,7 +28,9 @@ def run(terminal: Terminal, max_history: int) -> None:
     if history and not (history.isdecimal() and 1 <= int(history) <= max_history):
         raise UsageError("history", f"must be a number from 1 to {max_history}, got {history!r}")
     options = Options(settings.time_zone, int(history) if history else None, in_place=True)
-    terminal.write_bytes(passthrough.convert(terminal, _render(terminal, settings), options, settings.excluded))
+    terminal.write_bytes(
+        passthrough.convert(terminal, _render(terminal, settings), options, settings.excluded)
+    )
 
 
 def _render(terminal: Terminal, settings: Settings) -> Iterator[tuple[str, bytes]]:
@@ -57,8 +59,14 @@ def _chart(helm: Helm) -> bytes:
         is_list = parameter.value.startswith("{") and parameter.value.endswith("}")
         value = parameter.value if is_list else re.sub(r"(?<!\\),", r"\\,", parameter.value)
         flags.append(f"--set{'-string' if parameter.force_string else ''}={parameter.name}={value}")
-    values = helm.values if helm.values_object is None else json.dumps(helm.values_object, ensure_ascii=False)
-    return _output("helm", "template", *flags, "--", helm.release_name or name, ".", stdin=values.encode())
+    values = (
+        helm.values
+        if helm.values_object is None
+        else json.dumps(helm.values_object, ensure_ascii=False)
+    )
+    return _output(
+        "helm", "template", *flags, "--", helm.release_name or name, ".", stdin=values.encode()
+    )
 
 
 def _manifest_files(terminal: Terminal, settings: Settings) -> Iterator[tuple[str, bytes]]:
@@ -67,7 +75,10 @@ def _manifest_files(terminal: Terminal, settings: Settings) -> Iterator[tuple[st
         if not path.is_file() or (path.name.startswith(".") and not settings.is_exact):
             continue
         if path.suffix == ".jsonnet" and settings.is_exact:
-            raise UsageError("", f"{path}: the plugin cannot render Jsonnet; commit its output, or remove the plugin")
+            raise UsageError(
+                "",
+                f"{path}: the plugin cannot render Jsonnet; commit its output, or remove the plugin",
+            )
         if path.name.endswith((".yaml", ".yml", ".json")):
             data = files.read("", f"./{path}", terminal)
             is_skipped = settings.is_exact and b"+argocd:skip-file-rendering" in data
@@ -77,12 +88,15 @@ def _manifest_files(terminal: Terminal, settings: Settings) -> Iterator[tuple[st
 
 def _is_manifest_file(path: Path, data: bytes) -> bool:
     """Return False for a YAML file that Argo CD ignores, because it neither starts with a manifest nor resembles one."""
-    if path.suffix == ".json" or all(key in data for key in (b"apiVersion:", b"kind:", b"metadata:")):
+    if path.suffix == ".json" or all(
+        key in data for key in (b"apiVersion:", b"kind:", b"metadata:")
+    ):
         return True
     try:
         return any("kind" in document for document in cronjob_files.parse(data, str(path), [])[:1])
     except UsageError:
-        # A file that the plugin cannot parse may still hold resources, which must not be pruned silently.
+        # A file that the plugin cannot parse may still hold resources, which must not be pruned
+        # silently.
         return b"apiVersion" in data and b"kind" in data
 
 
@@ -90,7 +104,11 @@ def _output(*command: str, stdin: bytes = b"") -> bytes:
     try:
         result = subprocess.run(command, input=stdin, capture_output=True, check=False)
     except OSError as error:
-        raise UsageError("", f"{command[0]} cannot be run: {error.strerror}; add it to the plugin's PATH") from error
+        raise UsageError(
+            "", f"{command[0]} cannot be run: {error.strerror}; add it to the plugin's PATH"
+        ) from error
     if result.returncode:
-        raise UsageError("", f"{' '.join(command[:2])} failed: {result.stderr.decode(errors='replace').strip()}")
+        raise UsageError(
+            "", f"{' '.join(command[:2])} failed: {result.stderr.decode(errors='replace').strip()}"
+        )
     return result.stdout

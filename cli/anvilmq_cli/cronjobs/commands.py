@@ -16,14 +16,20 @@ _POOL_NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,28}[a-z0-9])?")
 
 def cronjobs(
     cli: Cli,
-    files: Annotated[list[str] | None, argument("FILE", "YAML or JSON files. Defaults to stdin.")] = None,
+    files: Annotated[
+        list[str] | None, argument("FILE", "YAML or JSON files. Defaults to stdin.")
+    ] = None,
     *,
     pool: Annotated[
         str | None,
-        option("--pool NAME", "Put the pods into a WorkerPool with this name, and add a Queue for each CronJob."),
+        option(
+            "--pool NAME",
+            "Put the pods into a WorkerPool with this name, and add a Queue for each CronJob.",
+        ),
     ] = None,
     time_zone: Annotated[
-        str | None, option("--time-zone ZONE", "Time zone for CronJobs that set none. Defaults to Etc/UTC.")
+        str | None,
+        option("--time-zone ZONE", "Time zone for CronJobs that set none. Defaults to Etc/UTC."),
     ] = None,
     history: Annotated[
         int | None,
@@ -35,13 +41,22 @@ def cronjobs(
         ),
     ] = None,
     suspend: Annotated[
-        bool, option("--suspend", "Suspend every scheduler, so that you can apply them while the CronJobs still run.")
+        bool,
+        option(
+            "--suspend",
+            "Suspend every scheduler, so that you can apply them while the CronJobs still run.",
+        ),
     ] = False,
     passthrough: Annotated[
-        bool, option("--passthrough", "Replace the CronJobs that can be converted, and print every other document too.")
+        bool,
+        option(
+            "--passthrough",
+            "Replace the CronJobs that can be converted, and print every other document too.",
+        ),
     ] = False,
     exclude: Annotated[
-        list[str] | None, option("--exclude NAME", "With --passthrough, keep this CronJob. Can be repeated.")
+        list[str] | None,
+        option("--exclude NAME", "With --passthrough, keep this CronJob. Can be repeated."),
     ] = None,
 ) -> int:
     """Convert Kubernetes CronJobs to AnvilMQ resources.
@@ -60,13 +75,19 @@ def cronjobs(
     from anvilmq_cli.cronjobs.passthrough import run as run_passthrough
 
     if pool is not None and not _POOL_NAME.fullmatch(pool):
-        raise exits.UsageError("--pool", f"must be 1 to 30 lowercase letters, digits or inner dashes, got {pool!r}")
+        raise exits.UsageError(
+            "--pool", f"must be 1 to 30 lowercase letters, digits or inner dashes, got {pool!r}"
+        )
     if passthrough and pool:
-        raise exits.UsageError("--pool", "cannot be combined with --passthrough; remove one of them")
+        raise exits.UsageError(
+            "--pool", "cannot be combined with --passthrough; remove one of them"
+        )
     if exclude and not passthrough:
         raise exits.UsageError("--exclude", "applies only with --passthrough; add that option")
     if not files and cli.terminal.stdin.isatty():
-        raise exits.UsageError("", "name a file, or pipe in the output of `kubectl get cronjobs -o yaml`")
+        raise exits.UsageError(
+            "", "name a file, or pipe in the output of `kubectl get cronjobs -o yaml`"
+        )
     options = Options(time_zone or "", history, suspend, pool or "", in_place=passthrough)
     if passthrough:
         return run_passthrough(cli.terminal, files or ["-"], options, exclude or ())

@@ -49,7 +49,12 @@ _MAX_SCHEDULE_LENGTH: Final = 100
 _MAX_HISTORY: Final = 100_000
 _MAX_POD_HISTORY: Final = 1_000
 _MAX_DISRUPTIONS: Final = 999
-_BACKOFF: Final = {"type": "Exponential", "delaySeconds": 10, "maxDelaySeconds": 600, "jitterPercent": 0}
+_BACKOFF: Final = {
+    "type": "Exponential",
+    "delaySeconds": 10,
+    "maxDelaySeconds": 600,
+    "jitterPercent": 0,
+}
 """The delays of the Kubernetes Job controller."""
 _EXIT_CODES: Final = frozenset(range(1, 256))
 _KUEUE_PREFIX: Final = "kueue.x-k8s.io/"
@@ -75,7 +80,8 @@ class Options(msgspec.Struct, frozen=True):
         history: The number of runs to keep instead of each CronJob's limits.
         suspend: Whether to suspend every scheduler.
         pool: The WorkerPool for the pods, or an empty string to put each pod into its scheduler.
-        in_place: Whether the tool that deployed each CronJob deploys its scheduler, and so needs all of its metadata.
+        in_place: Whether the tool that deployed each CronJob deploys its scheduler, and so needs
+            all of its metadata.
     """
 
     time_zone: str = ""
@@ -97,11 +103,17 @@ class Conversion:
     """
 
     def __init__(self, source: Source, options: Options) -> None:
-        self._metadata, self._spec, self._pod = source.cronjob.metadata, source.cronjob.spec, source.pod
+        self._metadata, self._spec, self._pod = (
+            source.cronjob.metadata,
+            source.cronjob.spec,
+            source.pod,
+        )
         self._job = self._spec.job_template.spec
         self._options = options
         labels = self._spec.job_template.metadata.labels | self._job.template.metadata.labels
-        self._kueue_labels = {key: value for key, value in labels.items() if key.startswith(_KUEUE_PREFIX)}
+        self._kueue_labels = {
+            key: value for key, value in labels.items() if key.startswith(_KUEUE_PREFIX)
+        }
         self.name, self.namespace = self._metadata.name, self._metadata.namespace
         self.queue_name = inline.scheduler_queue(self.name)
         self.warnings = list(source.warnings)
@@ -109,7 +121,12 @@ class Conversion:
         self.scheduler = self._build_scheduler()
         self.queue = self._build_queue()
         pod_options = self._pod_options()
-        self.handler = {"name": self.name, "queues": [self.queue_name], **inline.POD_DEFAULTS, **pod_options}
+        self.handler = {
+            "name": self.name,
+            "queues": [self.queue_name],
+            **inline.POD_DEFAULTS,
+            **pod_options,
+        }
         if not options.pool:
             self.scheduler["spec"]["jobTemplate"] |= pod_options
 
@@ -125,16 +142,22 @@ class Conversion:
     def _check_supported(self) -> None:
         job = self._job
         # A Job never runs more pods at a time than it needs completions.
-        parallelism = job.parallelism if job.completions is None else min(job.parallelism, job.completions)
+        parallelism = (
+            job.parallelism if job.completions is None else min(job.parallelism, job.completions)
+        )
         for field, value, supported in (
             ("completions", 1 if job.completions is None else job.completions, 1),
             ("parallelism", parallelism, 1),
             ("completionMode", job.completion_mode, "NonIndexed"),
         ):
             if value != supported:
-                raise Unsupported(f"{_JOB}.{field}: is {value}, but a pod handler runs exactly one pod per attempt")
+                raise Unsupported(
+                    f"{_JOB}.{field}: is {value}, but a pod handler runs exactly one pod per attempt"
+                )
         if job.managed_by != "kubernetes.io/job-controller":
-            raise Unsupported(f"{_JOB}.managedBy: the runner cannot hand its Jobs to {job.managed_by}")
+            raise Unsupported(
+                f"{_JOB}.managedBy: the runner cannot hand its Jobs to {job.managed_by}"
+            )
         for container in (*self._pod.init_containers, *self._pod.containers):
             for variable in container.env:
                 if _PAYLOAD_REFERENCE.search(variable.value):
@@ -149,7 +172,9 @@ class Conversion:
             spec["suspend"] = True
         spec["concurrencyPolicy"] = self._spec.concurrency_policy
         if (deadline := self._spec.starting_deadline_seconds) is not None:
-            spec["startingDeadlineSeconds"] = self._clamp("spec.startingDeadlineSeconds", deadline, 1, _MAX_SECONDS)
+            spec["startingDeadlineSeconds"] = self._clamp(
+                "spec.startingDeadlineSeconds", deadline, 1, _MAX_SECONDS
+            )
         if self._options.pool:
             spec["waitingRuns"] = "Latest"
         else:
@@ -158,7 +183,9 @@ class Conversion:
                 "completed": self._spec.successful_jobs_history_limit,
                 "failed": self._spec.failed_jobs_history_limit,
             }
-            spec["history"] = {name: min(history or limit, _MAX_HISTORY) for name, limit in limits.items()}
+            spec["history"] = {
+                name: min(history or limit, _MAX_HISTORY) for name, limit in limits.items()
+            }
         spec["jobTemplate"] = self._job_template()
         for owner in self._metadata.owner_references:
             self._warn(
@@ -172,15 +199,25 @@ class Conversion:
         return scheduler
 
     def _timing(self) -> Manifest:
-        schedule, zone = " ".join(self._spec.schedule.split()), self._spec.time_zone or self._options.time_zone
+        schedule, zone = (
+            " ".join(self._spec.schedule.split()),
+            self._spec.time_zone or self._options.time_zone,
+        )
         if match := _ZONE_PREFIX.fullmatch(schedule):
             zone, schedule = match.groups()
         if not schedule.startswith("@") and len(schedule.split()) != 5:
-            raise ManifestError(f"spec.schedule: expected 5 fields (minute hour day month weekday), got {schedule!r}")
+            raise ManifestError(
+                f"spec.schedule: expected 5 fields (minute hour day month weekday), got {schedule!r}"
+            )
         if len(schedule) > _MAX_SCHEDULE_LENGTH:
-            raise Unsupported(f"spec.schedule: exceeds {_MAX_SCHEDULE_LENGTH} characters; shorten it with ranges")
+            raise Unsupported(
+                f"spec.schedule: exceeds {_MAX_SCHEDULE_LENGTH} characters; shorten it with ranges"
+            )
         if schedule.startswith("@every"):
-            self._warn("spec.schedule", "@every is aligned to the Unix epoch rather than to the CronJob's creation")
+            self._warn(
+                "spec.schedule",
+                "@every is aligned to the Unix epoch rather than to the CronJob's creation",
+            )
         return {"schedule": schedule, "timeZone": zone} if zone else {"schedule": schedule}
 
     def _is_suspended(self) -> bool:
@@ -188,13 +225,16 @@ class Conversion:
         never_starts = self._job.suspend and not self._kueue_labels
         if never_starts:
             self._warn(
-                f"{_JOB}.suspend", "the runner does not create suspended Jobs, so the scheduler is suspended instead"
+                f"{_JOB}.suspend",
+                "the runner does not create suspended Jobs, so the scheduler is suspended instead",
             )
         return self._options.suspend or self._spec.suspend or never_starts
 
     def _job_template(self) -> Manifest:
         retries = self._clamp(f"{_JOB}.backoffLimit", self._job.backoff_limit, 0, _MAX_ATTEMPTS - 1)
-        template: Manifest = {"queue": self.queue_name, "name": self.name} if self._options.pool else {}
+        template: Manifest = (
+            {"queue": self.queue_name, "name": self.name} if self._options.pool else {}
+        )
         template["maxAttempts"] = retries + 1
         if retries:
             template["backoff"] = dict(_BACKOFF)
@@ -202,9 +242,15 @@ class Conversion:
             self._options.pool or self._options.history
         ):
             template["ttlSecondsAfterFinished"] = min(ttl_s, _MAX_SECONDS)
-        keeps_state = any("emptyDir" in volume or "ephemeral" in volume for volume in self._pod.volumes)
+        keeps_state = any(
+            "emptyDir" in volume or "ephemeral" in volume for volume in self._pod.volumes
+        )
         has_several_containers = len(self._pod.containers) + len(self._pod.init_containers) > 1
-        if retries and self._pod.restart_policy == "OnFailure" and (keeps_state or has_several_containers):
+        if (
+            retries
+            and self._pod.restart_policy == "OnFailure"
+            and (keeps_state or has_several_containers)
+        ):
             self._warn(
                 f"{_JOB}.template.spec.restartPolicy",
                 "a retry now uses a new pod, so every container runs again and temporary volumes start empty",
@@ -216,12 +262,20 @@ class Conversion:
         max_age_s = _MAX_SECONDS if history or ttl_s is None else min(ttl_s, _MAX_SECONDS)
         retention: Manifest = {}
         for count_field, age_field, limit in (
-            ("maxCompleted", "completedSeconds", history or self._spec.successful_jobs_history_limit),
+            (
+                "maxCompleted",
+                "completedSeconds",
+                history or self._spec.successful_jobs_history_limit,
+            ),
             ("maxFailed", "failedSeconds", history or self._spec.failed_jobs_history_limit),
         ):
             # A count of 0 would mean no limit.
             retention |= {count_field: limit, age_field: max_age_s} if limit else {age_field: 0}
-        spec = {"queueName": self.queue_name, "maxActive": MAX_OVERLAPPING_RUNS, "retention": retention}
+        spec = {
+            "queueName": self.queue_name,
+            "maxActive": MAX_OVERLAPPING_RUNS,
+            "retention": retention,
+        }
         return manifest("Queue", self.queue_name, self.namespace, spec)
 
     def _pod_options(self) -> Manifest:
@@ -229,7 +283,9 @@ class Conversion:
         job, rules = self._job, self._job.pod_failure_policy.rules
         handler: Manifest = {"startTimeoutSeconds": 0} if self._kueue_labels else {}
         if (deadline := job.active_deadline_seconds) is not None:
-            handler["activeDeadlineSeconds"] = self._clamp(f"{_JOB}.activeDeadlineSeconds", deadline, 1, _MAX_SECONDS)
+            handler["activeDeadlineSeconds"] = self._clamp(
+                f"{_JOB}.activeDeadlineSeconds", deadline, 1, _MAX_SECONDS
+            )
         if any(map(_ignores_disruptions, rules)):
             handler["maxDisruptions"] = _MAX_DISRUPTIONS
         elif not job.backoff_limit:
@@ -251,15 +307,24 @@ class Conversion:
             self._warn(f"{_JOB}.manualSelector", "has no equivalent and is left out")
         metadata = self._pod_metadata()
         spec = self._job.template.spec | {"restartPolicy": "Never"}
-        return handler | {"pod": {"metadata": metadata, "spec": spec} if metadata else {"spec": spec}}
+        return handler | {
+            "pod": {"metadata": metadata, "spec": spec} if metadata else {"spec": spec}
+        }
 
     def _pod_metadata(self) -> Manifest:
         job, pod = self._spec.job_template.metadata, self._job.template.metadata
-        # Adding the Job's other labels to the pod could make a Service or a NetworkPolicy select it.
+        # Adding the Job's other labels to the pod could make a Service or a NetworkPolicy select
+        # it.
         pod = msgspec.structs.replace(pod, labels=pod.labels | self._kueue_labels)
-        for field, on_job, carried in (("labels", job.labels, pod.labels), ("annotations", job.annotations, {})):
+        for field, on_job, carried in (
+            ("labels", job.labels, pod.labels),
+            ("annotations", job.annotations, {}),
+        ):
             if lost := sorted(key for key, value in on_job.items() if carried.get(key) != value):
-                self._warn(f"spec.jobTemplate.metadata.{field}", f"the Jobs will not have {', '.join(lost)}")
+                self._warn(
+                    f"spec.jobTemplate.metadata.{field}",
+                    f"the Jobs will not have {', '.join(lost)}",
+                )
         return _labels_and_annotations(pod)
 
     def _permanent_exit_codes(self) -> list[int]:
@@ -277,9 +342,16 @@ class Conversion:
             if rule.action == "FailJob":
                 permanent |= matched
             elif rule.action != "Count":
-                self._warn(field, f"{rule.action} has no equivalent; these exit codes now use an attempt")
-            if requirement.container_name and len(self._pod.containers) + len(self._pod.init_containers) > 1:
-                self._warn(f"{field}.onExitCodes.containerName", "the rule now applies to every container")
+                self._warn(
+                    field, f"{rule.action} has no equivalent; these exit codes now use an attempt"
+                )
+            if (
+                requirement.container_name
+                and len(self._pod.containers) + len(self._pod.init_containers) > 1
+            ):
+                self._warn(
+                    f"{field}.onExitCodes.containerName", "the rule now applies to every container"
+                )
         return sorted(permanent)
 
 
@@ -301,14 +373,24 @@ def manifest(kind: str, name: str, namespace: str, spec: Manifest) -> Manifest:
     return {"apiVersion": API_VERSION, "kind": kind, "metadata": metadata, "spec": spec}
 
 
-def _labels_and_annotations(metadata: Metadata, excluded_prefixes: tuple[str, ...] = ()) -> Manifest:
+def _labels_and_annotations(
+    metadata: Metadata, excluded_prefixes: tuple[str, ...] = ()
+) -> Manifest:
     return {
         field: kept
         for field, entries in (("labels", metadata.labels), ("annotations", metadata.annotations))
-        if (kept := {key: value for key, value in entries.items() if not key.startswith(excluded_prefixes)})
+        if (
+            kept := {
+                key: value
+                for key, value in entries.items()
+                if not key.startswith(excluded_prefixes)
+            }
+        )
     }
 
 
 def _ignores_disruptions(rule: FailureRule) -> bool:
-    conditions = {(str(item.get("type")), str(item.get("status", "True"))) for item in rule.on_pod_conditions}
+    conditions = {
+        (str(item.get("type")), str(item.get("status", "True"))) for item in rule.on_pod_conditions
+    }
     return rule.action == "Ignore" and conditions == {("DisruptionTarget", "True")}

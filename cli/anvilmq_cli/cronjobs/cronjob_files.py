@@ -19,7 +19,9 @@ from anvilmq_cli.output.terminal import Terminal
 
 _NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 _MAX_NAME_LENGTH: Final = 52
-_TEMPLATE_ACTION: Final = re.compile(rb"\{\{-?\s*(\.[A-Z]|include\b|if\b|range\b|with\b|template\b)")
+_TEMPLATE_ACTION: Final = re.compile(
+    rb"\{\{-?\s*(\.[A-Z]|include\b|if\b|range\b|with\b|template\b)"
+)
 _IGNORED_FIELDS: Final = frozenset({
     "apiVersion", "kind", "status", "creationTimestamp", "deletionGracePeriodSeconds", "deletionTimestamp", "finalizers",
     "generateName", "generation", "managedFields", "resourceVersion", "selfLink", "uid",
@@ -172,7 +174,9 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
         for position, document in enumerate(_with_template_objects(parsed, file_name), start=1):
             if not is_cronjob(document):
                 kind = str(document.get("kind") or "without a kind")
-                result.other_kinds[f"{kind} of {document.get('apiVersion')}" if kind == "CronJob" else kind] += 1
+                result.other_kinds[
+                    f"{kind} of {document.get('apiVersion')}" if kind == "CronJob" else kind
+                ] += 1
                 continue
             where = f"{file_name}: {qualified_name(document) or f'document {position}'}"
             try:
@@ -182,20 +186,26 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
                 continue
             key = (source.cronjob.metadata.namespace, source.cronjob.metadata.name)
             if key in first_seen:
-                result.errors.append(f"{where}: is also defined in {first_seen[key]}; remove one of them")
+                result.errors.append(
+                    f"{where}: is also defined in {first_seen[key]}; remove one of them"
+                )
             else:
                 first_seen[key] = file_name
                 result.sources.append(source)
     return result
 
 
-def _with_template_objects(parsed: list[dict[str, Any]], file_name: str) -> Iterator[dict[str, Any]]:
+def _with_template_objects(
+    parsed: list[dict[str, Any]], file_name: str
+) -> Iterator[dict[str, Any]]:
     """Replace each OpenShift Template with the objects that it contains."""
     for document in parsed:
         if document.get("kind") != "Template" or not isinstance(document.get("objects"), list):
             yield document
             continue
-        names = [item.get("name") for item in document.get("parameters") or () if isinstance(item, dict)]
+        names = [
+            item.get("name") for item in document.get("parameters") or () if isinstance(item, dict)
+        ]
         for item in document["objects"]:
             if not isinstance(item, dict):
                 continue
@@ -231,7 +241,9 @@ def is_cronjob(document: dict[str, Any]) -> bool:
     if str(document.get("apiVersion") or "batch").partition("/")[0].lower() != "batch":
         return False
     spec = document.get("spec")
-    return str(document.get("kind")).lower() == "cronjob" or (isinstance(spec, dict) and "jobTemplate" in spec)
+    return str(document.get("kind")).lower() == "cronjob" or (
+        isinstance(spec, dict) and "jobTemplate" in spec
+    )
 
 
 def qualified_name(document: dict[str, Any]) -> str:
@@ -263,7 +275,9 @@ def to_source(where: str, document: dict[str, Any]) -> Source:
         pod = msgspec.convert(cronjob.spec.job_template.spec.template.spec, Pod)
     except msgspec.ValidationError as error:
         message, _, path = str(error).partition(" - at `$")
-        raise ManifestError(f"spec.jobTemplate.spec.template.spec{path.rstrip('`')}: {message}") from error
+        raise ManifestError(
+            f"spec.jobTemplate.spec.template.spec{path.rstrip('`')}: {message}"
+        ) from error
     warnings += misplaced_fields(cronjob.spec.job_template.spec.template.spec)
     return Source(where, cronjob, pod, warnings)
 
@@ -272,7 +286,10 @@ def misplaced_fields(spec: dict[str, Any]) -> Iterator[str]:
     """Yield a warning for each field of a pod or container that Kubernetes 1.34 would reject."""
     parts = [("", spec, _POD_FIELDS)]
     for name in ("initContainers", "containers"):
-        parts += [(f".{name}[{index}]", item, _CONTAINER_FIELDS) for index, item in enumerate(spec.get(name, ()))]
+        parts += [
+            (f".{name}[{index}]", item, _CONTAINER_FIELDS)
+            for index, item in enumerate(spec.get(name, ()))
+        ]
     for path, part, known in parts:
         for key in sorted(part.keys() - known):
             yield f"spec.jobTemplate.spec.template.spec{path}.{key}: is unknown here, so no run can start; move or remove it"
@@ -290,7 +307,10 @@ def _drop_unknown(value: Any, schema: inspect.Type, path: str, warnings: list[st
         case inspect.UnionType(types=(inner, *_)), _:
             return _drop_unknown(value, inner, path, warnings)
         case inspect.ListType(item_type=inner), list():
-            return [_drop_unknown(item, inner, f"{path}[{index}]", warnings) for index, item in enumerate(value)]
+            return [
+                _drop_unknown(item, inner, f"{path}[{index}]", warnings)
+                for index, item in enumerate(value)
+            ]
         case inspect.StructType(fields=fields), dict():
             types, known = {field.encode_name: field.type for field in fields}, {}
             for key, item in value.items():

@@ -37,8 +37,12 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
     parsed = cronjob_files.read(paths, terminal)
     others = ", ".join(f"{count} {kind}" for kind, count in sorted(parsed.other_kinds.items()))
     if not parsed.sources and not parsed.errors:
-        reason = f"only {others}" if others else "check the namespace and the command that produced it"
-        raise exits.UsageError("", f"no CronJobs in {', '.join(map(files.display_name, paths))}; {reason}")
+        reason = (
+            f"only {others}" if others else "check the namespace and the command that produced it"
+        )
+        raise exits.UsageError(
+            "", f"no CronJobs in {', '.join(map(files.display_name, paths))}; {reason}"
+        )
     for warning in parsed.warnings:
         terminal.error(f"warning: {warning}")
     lint, errors = load_lint(terminal, options.time_zone), list(parsed.errors)
@@ -61,7 +65,11 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
         raise exits.CommandExit(exits.USAGE, "nothing was imported")
     is_unicode = terminal.stdout.encoding.lower().startswith("utf")
     conversions.sort(key=lambda conversion: (conversion.namespace, conversion.name))
-    resources = _pooled(conversions, options.pool) if options.pool else (item.scheduler for item in conversions)
+    resources = (
+        _pooled(conversions, options.pool)
+        if options.pool
+        else (item.scheduler for item in conversions)
+    )
     terminal.write(yaml_text.dump_manifests(resources, allow_unicode=is_unicode))
     for field, difference in common_differences(conversions).items():
         terminal.note(f"unlike a CronJob: {field}: {difference}")
@@ -70,7 +78,9 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
             f"applying this replaces every handler of an existing WorkerPool {options.pool}, and "
             f"at most {MAX_OVERLAPPING_RUNS} runs of each CronJob can overlap"
         )
-    if without_zone := sum("timeZone" not in conversion.scheduler["spec"] for conversion in conversions):
+    if without_zone := sum(
+        "timeZone" not in conversion.scheduler["spec"] for conversion in conversions
+    ):
         terminal.note(
             f"no time zone is set in {without_zone} of the CronJobs, so UTC applies; "
             "use --time-zone if the cluster's control plane has another zone"
@@ -86,7 +96,9 @@ def load_lint(terminal: Terminal, default_zone: str) -> _Lint:
     try:
         from anvilmq_cli.input import cron_rules
     except ModuleNotFoundError:
-        terminal.error("cron expressions and time zones were not checked; install the broker extra to check them")
+        terminal.error(
+            "cron expressions and time zones were not checked; install the broker extra to check them"
+        )
         return lambda _schedule, _zone: []
     try:
         cron_rules.lint("@daily", default_zone)
@@ -97,10 +109,15 @@ def load_lint(terminal: Terminal, default_zone: str) -> _Lint:
 
 def check_schedule(lint: _Lint, spec: Manifest) -> list[str]:
     try:
-        return [f"spec.schedule: {warning}" for warning in lint(spec["schedule"], spec.get("timeZone", ""))]
+        return [
+            f"spec.schedule: {warning}"
+            for warning in lint(spec["schedule"], spec.get("timeZone", ""))
+        ]
     except ManifestError as error:
         path, _, message = str(error).partition(": ")
-        raise ManifestError(f"spec.{'timeZone' if path.endswith('time_zone') else 'schedule'}: {message}") from error
+        raise ManifestError(
+            f"spec.{'timeZone' if path.endswith('time_zone') else 'schedule'}: {message}"
+        ) from error
 
 
 def _pooled(conversions: list[Conversion], pool_name: str) -> Iterator[Manifest]:
@@ -109,7 +126,8 @@ def _pooled(conversions: list[Conversion], pool_name: str) -> Iterator[Manifest]
     for conversion in conversions:
         by_namespace[conversion.namespace].append(conversion)
     for namespace, members in by_namespace.items():
-        # kubectl may put resources without a namespace into one of the others, where the pool's name is taken.
+        # kubectl may put resources without a namespace into one of the others, where the pool's
+        # name is taken.
         base_name = f"{pool_name}-local" if not namespace and len(by_namespace) > 1 else pool_name
         for number, group in enumerate(_split(members), start=1):
             spec = {
@@ -117,7 +135,9 @@ def _pooled(conversions: list[Conversion], pool_name: str) -> Iterator[Manifest]
                 "concurrency": MAX_OVERLAPPING_RUNS * len(group),
                 "handlers": [conversion.handler for conversion in group],
             }
-            yield manifest("WorkerPool", base_name if number == 1 else f"{base_name}-{number}", namespace, spec)
+            yield manifest(
+                "WorkerPool", base_name if number == 1 else f"{base_name}-{number}", namespace, spec
+            )
             for conversion in group:
                 yield from (conversion.queue, conversion.scheduler)
 

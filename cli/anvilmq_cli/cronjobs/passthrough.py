@@ -27,16 +27,24 @@ def run(terminal: Terminal, paths: list[str], options: Options, excluded: Collec
     inputs = [(files.display_name(path), files.read("", path, terminal)) for path in paths]
     empty = [name for name, data in inputs if not _has_manifests(data, name)]
     if len(empty) == len(inputs):
-        # A command that failed earlier in a pipeline must not look like a release without resources.
-        raise exits.UsageError("", f"{empty[0]} contains no manifests; check the command that produced it")
+        # A command that failed earlier in a pipeline must not look like a release without
+        # resources.
+        raise exits.UsageError(
+            "", f"{empty[0]} contains no manifests; check the command that produced it"
+        )
     for name in empty:
         terminal.error(f"note: {name} contains no manifests, and is left out")
-    terminal.write_bytes(convert(terminal, [item for item in inputs if item[0] not in empty], options, excluded))
+    terminal.write_bytes(
+        convert(terminal, [item for item in inputs if item[0] not in empty], options, excluded)
+    )
     return exits.SUCCESS
 
 
 def convert(
-    terminal: Terminal, inputs: Iterable[tuple[str, bytes]], options: Options, excluded: Collection[str]
+    terminal: Terminal,
+    inputs: Iterable[tuple[str, bytes]],
+    options: Options,
+    excluded: Collection[str],
 ) -> bytes:
     """Return one stream for the given names and contents of files. Raises UsageError."""
     converter, output = _Converter(terminal, options, excluded), list[str]()
@@ -45,14 +53,20 @@ def convert(
             converted = [converter.convert(manifest, file_name) for manifest in manifests]
             is_kept = converted == manifests and not original.lstrip().startswith(("{", "["))
             text = original if is_kept else yaml_text.dump_manifests(converted, allow_unicode=True)
-            output += ["" if _DOCUMENT_START.match(text) else "---\n", text, "" if text.endswith("\n") else "\n"]
+            output += [
+                "" if _DOCUMENT_START.match(text) else "---\n",
+                text,
+                "" if text.endswith("\n") else "\n",
+            ]
     for name in sorted(set(excluded) - converter.seen):
         terminal.error(f"warning: --exclude: there is no CronJob named {name}")
     return "".join(output).encode()  # YAML is UTF-8 in every locale.
 
 
 def _has_manifests(data: bytes, file_name: str) -> bool:
-    return any("kind" in manifest for _, manifests in _split(data, file_name) for manifest in manifests)
+    return any(
+        "kind" in manifest for _, manifests in _split(data, file_name) for manifest in manifests
+    )
 
 
 def _split(data: bytes, file_name: str) -> Iterator[tuple[str, list[Manifest]]]:
@@ -61,7 +75,9 @@ def _split(data: bytes, file_name: str) -> Iterator[tuple[str, list[Manifest]]]:
         for text in filter(None, _DOCUMENT_START.split(data.decode(json.detect_encoding(data)))):
             yield text, cronjob_files.parse(text.encode(), file_name, [])
     except (UnicodeError, exits.UsageError):
-        cronjob_files.parse(data, file_name, [])  # This reports the error with its position in the whole file.
+        cronjob_files.parse(
+            data, file_name, []
+        )  # This reports the error with its position in the whole file.
         raise
 
 
@@ -83,10 +99,15 @@ class _Converter:
             self._check_included(manifest, name)
             source = cronjob_files.to_source(where, manifest)
             # Helm can drop such a field from a CronJob, which then works.
-            for problem in cronjob_files.misplaced_fields(source.cronjob.spec.job_template.spec.template.spec):
+            for problem in cronjob_files.misplaced_fields(
+                source.cronjob.spec.job_template.spec.template.spec
+            ):
                 raise Unsupported(problem)
             conversion = Conversion(source, self._options)
-            warnings = [*conversion.warnings, *importing.check_schedule(self._lint, conversion.scheduler["spec"])]
+            warnings = [
+                *conversion.warnings,
+                *importing.check_schedule(self._lint, conversion.scheduler["spec"]),
+            ]
         except ManifestError as error:
             raise exits.UsageError("", f"{where}: {error}") from error
         except Unsupported as error:
@@ -102,7 +123,11 @@ class _Converter:
         if not names.isdisjoint(self._excluded):
             raise Unsupported("--exclude names it")
         match manifest:
-            case {"metadata": {"annotations": dict(annotations)}} if annotations.get(CONVERT, "true") != "true":
+            case {"metadata": {"annotations": dict(annotations)}} if (
+                annotations.get(CONVERT, "true") != "true"
+            ):
                 if (value := annotations[CONVERT]) != "false":
-                    raise ManifestError(f'annotation {CONVERT}: must be "true" or "false" in quotes, got {value!r}')
+                    raise ManifestError(
+                        f'annotation {CONVERT}: must be "true" or "false" in quotes, got {value!r}'
+                    )
                 raise Unsupported(f"its annotation {CONVERT} is false")

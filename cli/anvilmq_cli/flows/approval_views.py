@@ -20,7 +20,12 @@ def view(now_ms: int) -> View[Approval]:
             Column("NAME", lambda approval: approval.flow_name),
             Column("STEP", _step),
             Column("WAITING", lambda approval: time_text.age(approval.started_at_ms, now_ms)),
-            Column("TIME LEFT", lambda one: time_text.short(one.expires_at_ms - now_ms) if one.expires_at_ms else ""),
+            Column(
+                "TIME LEFT",
+                lambda one: (
+                    time_text.short(one.expires_at_ms - now_ms) if one.expires_at_ms else ""
+                ),
+            ),
             Column("QUEUE", lambda approval: approval.queue, wide=True),
             Column("LABELS", _labels, wide=True),
         ),
@@ -33,14 +38,21 @@ def view(now_ms: int) -> View[Approval]:
             ("Decide with", f"--if-started-at {approval.started_at_ms}"),
             ("Results", _lines(approval.inputs, as_results=True)),
             ("Next steps", _lines(approval.next_steps, as_results=False)),
-            ("Note", "some steps are not shown; see `anvilmq flow steps`" if approval.truncated else ""),
+            (
+                "Note",
+                "some steps are not shown; see `anvilmq flow steps`" if approval.truncated else "",
+            ),
         ],
         name=lambda approval: approval.job_id,
     )
 
 
 def _step(approval: Approval) -> str:
-    return f"{approval.step} ({flow_steps.item_name(approval.item_json)})" if approval.item_json else approval.step
+    return (
+        f"{approval.step} ({flow_steps.item_name(approval.item_json)})"
+        if approval.item_json
+        else approval.step
+    )
 
 
 def _labels(approval: Approval) -> str:

@@ -31,12 +31,21 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.flow_service_pb2 import AddFlowResponse, GetFlowRequest
     from anvilmq_proto.v1.types_pb2 import FlowNode
 
-FlowId = Annotated[str, argument("ID", "ID of the flow or of any job in it. In kubectl, also a FlowRun's name.")]
+FlowId = Annotated[
+    str, argument("ID", "ID of the flow or of any job in it. In kubectl, also a FlowRun's name.")
+]
 RootId = Annotated[str, argument("ID", "Flow ID. In kubectl, also a FlowRun's name.")]
-Depth = Annotated[int | None, option("--depth N", "Number of levels to show. Defaults to 10.", min=1)]
+Depth = Annotated[
+    int | None, option("--depth N", "Number of levels to show. Defaults to 10.", min=1)
+]
 MaxChildren = Annotated[
     int | None,
-    option("--max-children N", "Maximum number of children to fetch per job. Defaults to 1000.", min=1, max=1_000),
+    option(
+        "--max-children N",
+        "Maximum number of children to fetch per job. Defaults to 1000.",
+        min=1,
+        max=1_000,
+    ),
 ]
 Parameter = Annotated[
     list[str] | None,
@@ -45,7 +54,9 @@ Parameter = Annotated[
         "Template parameter. The value is parsed as JSON unless the parameter is a string. Can be repeated.",
     ),
 ]
-Params = Annotated[str | None, option("--params JSON|@FILE|-", "Template parameters as one JSON object.")]
+Params = Annotated[
+    str | None, option("--params JSON|@FILE|-", "Template parameters as one JSON object.")
+]
 
 
 def add(
@@ -53,7 +64,11 @@ def add(
     file: File,
     *,
     idempotency_key: Annotated[
-        str | None, option("--idempotency-key KEY", "Return the existing flow if it was already added with this key.")
+        str | None,
+        option(
+            "--idempotency-key KEY",
+            "Return the existing flow if it was already added with this key.",
+        ),
     ] = None,
     wait: Wait = False,
 ) -> Awaitable[int]:
@@ -94,14 +109,17 @@ def add(
     key = values.key("--idempotency-key", idempotency_key)
     if len(trees) > 1 and (wait or key):
         raise exits.UsageError(
-            "--wait, --idempotency-key", f"can only be used with a single flow, but the file has {len(trees)}"
+            "--wait, --idempotency-key",
+            f"can only be used with a single flow, but the file has {len(trees)}",
         )
     if key:
         (trees[0].graph if trees[0].HasField("graph") else trees[0].job).idempotency_key = key
     return _add(cli, entries, trees, wait=wait)
 
 
-async def _add(cli: Cli, entries: list[Entry[FlowNode]], trees: list[FlowNode], *, wait: bool) -> int:
+async def _add(
+    cli: Cli, entries: list[Entry[FlowNode]], trees: list[FlowNode], *, wait: bool
+) -> int:
     from anvilmq import errors
     from anvilmq_proto.v1.flow_service_pb2 import AddFlowBulkRequest
 
@@ -116,9 +134,13 @@ async def _add(cli: Cli, entries: list[Entry[FlowNode]], trees: list[FlowNode], 
             message = describe_error(error)
             if path := re.match(r"root(?:s\[(\d+)\])?(?=[.:])", message):
                 entry = entries[int(path[1] or 0)]
-                raise exits.UsageError(entry.where, entry.explain(message.replace(path[0], "root", 1))) from error
+                raise exits.UsageError(
+                    entry.where, entry.explain(message.replace(path[0], "root", 1))
+                ) from error
             raise
-        return await _report_flow(cli, admin, added.flow_id, added, matched_by=matched_by, wait=wait)
+        return await _report_flow(
+            cli, admin, added.flow_id, added, matched_by=matched_by, wait=wait
+        )
 
 
 async def _add_one(admin: Admin, tree: FlowNode) -> tuple[AddFlowResponse, str]:
@@ -131,7 +153,9 @@ async def _add_one(admin: Admin, tree: FlowNode) -> tuple[AddFlowResponse, str]:
     except errors.IdempotencyKeyReused as error:
         if error.metadata.get("same_request") != "true":
             raise
-        return AddFlowResponse(flow_id=error.metadata["flow_id"] or error.metadata["job_id"]), "idempotency key"
+        return AddFlowResponse(
+            flow_id=error.metadata["flow_id"] or error.metadata["job_id"]
+        ), "idempotency key"
 
 
 async def run(
@@ -148,18 +172,26 @@ async def run(
         ),
     ] = None,
     header: Annotated[
-        list[str] | None, option("--header KEY=VALUE", "Header to set on every job. Can be repeated.")
+        list[str] | None,
+        option("--header KEY=VALUE", "Header to set on every job. Can be repeated."),
     ] = None,
     template_version: Annotated[
-        str | None, option("--template-version VERSION", "Start and retry the flow only under this version.")
+        str | None,
+        option("--template-version VERSION", "Start and retry the flow only under this version."),
     ] = None,
     at: Annotated[
         str | None,
-        option("--at TIME", "Date or time to use for $(run.time) and $(run.date). The run still starts now."),
+        option(
+            "--at TIME",
+            "Date or time to use for $(run.time) and $(run.date). The run still starts now.",
+        ),
     ] = None,
     time_zone: Annotated[
         str | None,
-        option("--time-zone ZONE", "Time zone of $(run.date), and of --at if it has no UTC offset. Defaults to UTC."),
+        option(
+            "--time-zone ZONE",
+            "Time zone of $(run.date), and of --at if it has no UTC offset. Defaults to UTC.",
+        ),
     ] = None,
     dry_run: DryRun = False,
     wait: Wait = False,
@@ -193,7 +225,12 @@ async def run(
             template_values.print_tree(cli, response.rendered)
             return exits.SUCCESS
         return await _report_flow(
-            cli, admin, response.flow_id, response, matched_by="run key" if response.existing else "", wait=wait
+            cli,
+            admin,
+            response.flow_id,
+            response,
+            matched_by="run key" if response.existing else "",
+            wait=wait,
         )
 
 
@@ -203,8 +240,12 @@ async def tree(
     *,
     depth: Depth = None,
     max_children: MaxChildren = None,
-    from_here: Annotated[bool, option("--from-here", "Show only the subtree that starts at the given job.")] = False,
-    unfolded: Annotated[bool, option("--all", "Show every job, even when a parent has more than 20 children.")] = False,
+    from_here: Annotated[
+        bool, option("--from-here", "Show only the subtree that starts at the given job.")
+    ] = False,
+    unfolded: Annotated[
+        bool, option("--all", "Show every job, even when a parent has more than 20 children.")
+    ] = False,
 ) -> None:
     """Show a flow as a tree of jobs and their states.
 
@@ -214,11 +255,15 @@ async def tree(
     from anvilmq_cli.flows import flow_watching
 
     async with cli.admin() as admin:
-        response = await admin.get_flow(_tree_request(flow_id, depth, max_children, from_root=not from_here))
+        response = await admin.get_flow(
+            _tree_request(flow_id, depth, max_children, from_root=not from_here)
+        )
     flow_watching.print_tree(cli, response, fold=not unfolded)
 
 
-async def watch(cli: Cli, flow_id: FlowId, *, depth: Depth = None, max_children: MaxChildren = None) -> int:
+async def watch(
+    cli: Cli, flow_id: FlowId, *, depth: Depth = None, max_children: MaxChildren = None
+) -> int:
     """Show a flow's progress until it finishes.
 
     On a terminal, the tree is redrawn every second. The exit code is 0 if the flow completed, 1 if it failed or was
@@ -241,7 +286,9 @@ async def cancel(
     from anvilmq_proto.v1.flow_service_pb2 import CancelFlowRequest
 
     async with cli.admin() as admin:
-        response = await admin.cancel_flow(CancelFlowRequest(flow_id=flow_id, reason=reason or "", force=force))
+        response = await admin.cancel_flow(
+            CancelFlowRequest(flow_id=flow_id, reason=reason or "", force=force)
+        )
     stopping = f", {response.signalled_count} asked to stop" if response.signalled_count else ""
     print_outcome(cli, response, f"{response.cancelled_count} cancelled{stopping}", flow_id)
 
@@ -249,8 +296,12 @@ async def cancel(
 async def list_flows(
     cli: Cli,
     *,
-    queue: Annotated[str | None, option("--queue QUEUE", "Only list flows whose root job is in this queue.")] = None,
-    template: Annotated[str | None, option("--template NAME", "Only list flows created from this template.")] = None,
+    queue: Annotated[
+        str | None, option("--queue QUEUE", "Only list flows whose root job is in this queue.")
+    ] = None,
+    template: Annotated[
+        str | None, option("--template NAME", "Only list flows created from this template.")
+    ] = None,
     state: Annotated[
         list[str] | None,
         option(
@@ -260,9 +311,12 @@ async def list_flows(
         ),
     ] = None,
     awaiting_approval: Annotated[
-        bool, option("--awaiting-approval", "Only list flows with a step that is waiting for approval.")
+        bool,
+        option("--awaiting-approval", "Only list flows with a step that is waiting for approval."),
     ] = False,
-    since: Annotated[str | None, option("--since DURATION", "Only list flows newer than this age, such as 2h.")] = None,
+    since: Annotated[
+        str | None, option("--since DURATION", "Only list flows newer than this age, such as 2h.")
+    ] = None,
     before: Annotated[
         str | None, option("--before DURATION", "Only list flows older than this age, such as 7d.")
     ] = None,
@@ -276,9 +330,14 @@ async def list_flows(
     from anvilmq_proto.v1.flow_service_pb2 import ListFlowsRequest, ListFlowsResponse
 
     words = values.split_lists("--state", state)
-    names = [values.enum_name("--state", types_pb2.JobState, word) for word in words if word != "running"]
+    names = [
+        values.enum_name("--state", types_pb2.JobState, word) for word in words if word != "running"
+    ]
     request = ListFlowsRequest(
-        queue=queue or "", template=template or "", root_states=names, awaiting_approval=awaiting_approval
+        queue=queue or "",
+        template=template or "",
+        root_states=names,
+        awaiting_approval=awaiting_approval,
     )
     if "running" in words:
         request.root_states.extend(flow_steps.RUNNING_STATES)
@@ -313,8 +372,11 @@ async def get_flow(cli: Cli, flow_id: RootId) -> int:
     async with cli.admin() as admin:
         response = await admin.batch_get_flows(BatchGetFlowsRequest(flow_ids=[flow_id]))
         if not response.flows:
-            raise exits.CommandExit(exits.NOT_FOUND, f"error: flow {flow_id} not found (FLOW_NOT_FOUND)")
-        # The first response has the job counts. This one has the run's template, its time and its full parameters.
+            raise exits.CommandExit(
+                exits.NOT_FOUND, f"error: flow {flow_id} not found (FLOW_NOT_FOUND)"
+            )
+        # The first response has the job counts. This one has the run's template, its time and its
+        # full parameters.
         source = await admin.get_flow(GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
     flow = response.flows[0]
     flow.template = source.template
@@ -332,10 +394,14 @@ def _tree_request(
 ) -> GetFlowRequest:
     from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 
-    return GetFlowRequest(job_id=flow_id, from_root=from_root, depth=depth or 0, max_children=max_children or 1_000)
+    return GetFlowRequest(
+        job_id=flow_id, from_root=from_root, depth=depth or 0, max_children=max_children or 1_000
+    )
 
 
-async def _report_flow(cli: Cli, admin: Admin, flow_id: str, response: Message, *, matched_by: str, wait: bool) -> int:
+async def _report_flow(
+    cli: Cli, admin: Admin, flow_id: str, response: Message, *, matched_by: str, wait: bool
+) -> int:
     """Print the flow's ID, or wait for its result. `matched_by` is empty unless the flow already existed."""
     from anvilmq_cli.calls.results import wait_and_print
 

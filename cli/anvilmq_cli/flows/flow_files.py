@@ -4,7 +4,15 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import convert, foreign_references, inline, pitfalls, pod_checks, validation, workspaces
+from anvilmq.manifests import (
+    convert,
+    foreign_references,
+    inline,
+    pitfalls,
+    pod_checks,
+    validation,
+    workspaces,
+)
 from anvilmq.manifests.specs import PARAMETER, ManifestError, TemplateSpec
 from anvilmq_proto.v1.flow_template_service_pb2 import UPDATE_POLICY_NEW_RUNS, FlowTemplate
 from anvilmq_proto.v1.types_pb2 import FlowNode
@@ -27,14 +35,20 @@ def to_tree(document: Any) -> FlowNode:
     template = _parse(document)
     inline.require_none(document)
     if template.parameters:
-        raise ManifestError("params: not supported by `flow add`; use `flow template apply` and then `flow run`")
+        raise ManifestError(
+            "params: not supported by `flow add`; use `flow template apply` and then `flow run`"
+        )
     if template.HasField("concurrency"):
-        raise ManifestError("concurrency: not supported by `flow add`; use `flow template apply` and then `flow run`")
+        raise ManifestError(
+            "concurrency: not supported by `flow add`; use `flow template apply` and then `flow run`"
+        )
     graph = template.root.graph
     if template.update_policy == UPDATE_POLICY_NEW_RUNS and any(
         step.template.name for step in (*graph.steps, *graph.finally_steps)
     ):
-        raise ManifestError("updatePolicy: not supported by `flow add`; use `flow template apply` and then `flow run`")
+        raise ManifestError(
+            "updatePolicy: not supported by `flow add`; use `flow template apply` and then `flow run`"
+        )
     return template.root
 
 
@@ -62,14 +76,26 @@ def workspace_parameters(document: Any) -> list[str]:
 
 
 def _spec(document: Any) -> TemplateSpec:
-    return TemplateSpec() if "root" in document else validation.decode(document.get("spec", document), _BareSpec)
+    return (
+        TemplateSpec()
+        if "root" in document
+        else validation.decode(document.get("spec", document), _BareSpec)
+    )
 
 
 def _parse(document: Any) -> FlowTemplate:
     if validation.is_manifest(document):
         return validation.from_manifest(document, "FlowTemplate", TemplateSpec, _build)
     if "root" in document:
-        fields = ("name", "description", "parameters", "root", "updatePolicy", "version", "concurrency")
+        fields = (
+            "name",
+            "description",
+            "parameters",
+            "root",
+            "updatePolicy",
+            "version",
+            "concurrency",
+        )
         return validation.from_proto_json(document, FlowTemplate(), fields)
     spec = validation.decode(document, _BareSpec)
     template = _build(spec.name, spec)

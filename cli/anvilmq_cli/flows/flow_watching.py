@@ -43,20 +43,26 @@ async def watch(cli: Cli, admin: Admin, request: GetFlowRequest) -> int:
     return exits.FAILED
 
 
-def print_tree(cli: Cli, flow: GetFlowResponse, *, fold: bool = True, as_steps: bool = False) -> None:
+def print_tree(
+    cli: Cli, flow: GetFlowResponse, *, fold: bool = True, as_steps: bool = False
+) -> None:
     """Print a flow to stdout in the selected output format."""
     if not cli.printer.format.is_table:
         cli.printer.message(flow)
         return
     max_width = shutil.get_terminal_size().columns if cli.terminal.out_is_tty else None
     for line in lines(flow, cli.now_ms(), fold=fold, as_steps=as_steps):
-        cli.terminal.out(line if max_width is None else tables.truncate(escape_controls(line), max_width))
+        cli.terminal.out(
+            line if max_width is None else tables.truncate(escape_controls(line), max_width)
+        )
     if not flow_steps.is_graph(flow.root):
         # A tree of jobs ends with its job counts. A graph is shown only as a table of its steps.
         cli.terminal.out(progress_line(flow))
 
 
-def lines(flow: GetFlowResponse, now_ms: int, *, fold: bool = True, as_steps: bool = False) -> list[str]:
+def lines(
+    flow: GetFlowResponse, now_ms: int, *, fold: bool = True, as_steps: bool = False
+) -> list[str]:
     """Draw a flow as a table of steps, or as a tree."""
     draw = graph_views.lines if as_steps or flow_steps.is_graph(flow.root) else tree_views.lines
     return draw(flow.root, now_ms, fold=fold)
@@ -87,7 +93,9 @@ class _LiveProgress:
             from rich.console import Console
             from rich.live import Live
 
-            self._live = Live(console=Console(file=self._cli.terminal.stderr), transient=True, auto_refresh=False)
+            self._live = Live(
+                console=Console(file=self._cli.terminal.stderr), transient=True, auto_refresh=False
+            )
             self._live.start()
         return self
 
@@ -102,7 +110,10 @@ class _LiveProgress:
             from rich.text import Text
 
             drawn = [*lines(flow, self._cli.now_ms()), progress_line(flow)]
-            self._live.update(Text(escape_controls("\n".join(drawn)), no_wrap=True, overflow="ellipsis"), refresh=True)
+            self._live.update(
+                Text(escape_controls("\n".join(drawn)), no_wrap=True, overflow="ellipsis"),
+                refresh=True,
+            )
         elif self._cli.clock.monotonic() - self._reported_at >= REPORT_INTERVAL_S:
             self._reported_at = self._cli.clock.monotonic()
             self._cli.terminal.note(f"flow {flow.root.job.job_id}: {progress_line(flow)}")

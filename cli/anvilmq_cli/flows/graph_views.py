@@ -27,23 +27,50 @@ def lines(root: flows.FlowTree, now_ms: int, *, fold: bool = True) -> list[str]:
     for step in steps:
         job_id = step.job.job_id if step.is_item or step.job.blocked.reason else ""
         details = f"{_details(step, finished, now_ms)}  {job_id}".strip()
-        rows.append(("  " * len(step.parents) + _label(step), *_progress(step, start, length, now_ms), details))
+        rows.append(
+            (
+                "  " * len(step.parents) + _label(step),
+                *_progress(step, start, length, now_ms),
+                details,
+            )
+        )
     widths = [max(width(row[column]) for row in rows) for column in range(len(_HEADER))]
-    padded = ([cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)] for row in rows)
+    padded = (
+        [cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)]
+        for row in rows
+    )
     table = ["  ".join(cells).rstrip() for cells in padded]
     job, unread = root.job, root.job.child_count - len(root.children)
-    facts = (job.name, flow_steps.describe_flow(root), time_text.short(length), job.job_id, _deadline(root, now_ms))
+    facts = (
+        job.name,
+        flow_steps.describe_flow(root),
+        time_text.short(length),
+        job.job_id,
+        _deadline(root, now_ms),
+    )
     title = "  ".join(map(one_line, filter(None, facts)))
-    return [title, *table, *([f"… {unread} more not fetched (increase --max-children or --depth)"] if unread else [])]
+    return [
+        title,
+        *table,
+        *([f"… {unread} more not fetched (increase --max-children or --depth)"] if unread else []),
+    ]
 
 
 def definition_lines(graph: types.Graph) -> list[str]:
     """Describe the steps of a template in the order in which they are listed."""
     steps = [f"{step.name}  {', '.join(_definition(step))}" for step in graph.steps]
-    steps += [f"{step.name}  {', '.join(_definition(step))}, clean-up" for step in graph.finally_steps]
+    steps += [
+        f"{step.name}  {', '.join(_definition(step))}, clean-up" for step in graph.finally_steps
+    ]
     steps += [f"(the result is {truncate(graph.result_json, 100)})"] if graph.result_json else []
-    limits = {"the steps time out": graph.timeout_ms, "clean-up times out": graph.finally_timeout_ms}
-    return [*steps, *(f"({subject} after {time_text.exact(ms)})" for subject, ms in limits.items() if ms)]
+    limits = {
+        "the steps time out": graph.timeout_ms,
+        "clean-up times out": graph.finally_timeout_ms,
+    }
+    return [
+        *steps,
+        *(f"({subject} after {time_text.exact(ms)})" for subject, ms in limits.items() if ms),
+    ]
 
 
 def _definition(step: types.Step) -> Iterator[str]:
@@ -60,7 +87,10 @@ def _definition(step: types.Step) -> Iterator[str]:
     if step.run_if > types.RUN_IF_SUCCEEDED:
         yield f"run if {proto_values.enum_label(types.RunIf, step.run_if)}"
     if step.HasField("when"):
-        parts = (" and ".join(_comparisons(when)) for when in step.when.all or step.when.any or [step.when])
+        parts = (
+            " and ".join(_comparisons(when))
+            for when in step.when.all or step.when.any or [step.when]
+        )
         yield f"when {(' or ' if step.when.any else ' and ').join(parts)}"
     if step.optional:
         yield "optional"
@@ -92,7 +122,9 @@ def _progress(step: FlowStep, start: int, length: int, now_ms: int) -> tuple[str
     """Return the state, the duration and the bar in the timeline."""
     if (span := step.span(now_ms)) is None:
         return step.phase, "", "·" * TIMELINE_WIDTH
-    first, last = (min(TIMELINE_WIDTH - 1, (at_ms - start) * TIMELINE_WIDTH // length) for at_ms in span)
+    first, last = (
+        min(TIMELINE_WIDTH - 1, (at_ms - start) * TIMELINE_WIDTH // length) for at_ms in span
+    )
     bar = ("·" * first + "█" * (last - first + 1)).ljust(TIMELINE_WIDTH, "·")
     return step.status, time_text.short(span[1] - span[0]), bar
 
@@ -105,8 +137,13 @@ def _details(step: FlowStep, finished: set[tuple[str, ...]], now_ms: int) -> str
         facts.append(
             f"{flow_steps.describe_decision(decision)} at {time_text.iso(decision.decided_at_ms // 1_000 * 1_000)}"
         )
-    if step.phase == "pending" and (waiting := [name for name in step.after if (*step.parents, name) not in finished]):
-        facts.append(f"waiting for {waiting[0]}" + (f" and {len(waiting) - 1} more" if len(waiting) > 1 else ""))
+    if step.phase == "pending" and (
+        waiting := [name for name in step.after if (*step.parents, name) not in finished]
+    ):
+        facts.append(
+            f"waiting for {waiting[0]}"
+            + (f" and {len(waiting) - 1} more" if len(waiting) > 1 else "")
+        )
     elif step.phase == "awaiting_signal":
         facts.append(f"run `anvilmq flow approve {job.flow_id} {step.path}`")
     elif job.blocked.reason:

@@ -19,8 +19,12 @@ async def logs(
     cli: Cli,
     flow_id: FlowId,
     *,
-    follow: Annotated[bool, option("-f --follow", "Keep printing new lines until the flow finishes.")] = False,
-    failed: Annotated[bool, option("--failed", "Only print the steps that failed, each with its error.")] = False,
+    follow: Annotated[
+        bool, option("-f --follow", "Keep printing new lines until the flow finishes.")
+    ] = False,
+    failed: Annotated[
+        bool, option("--failed", "Only print the steps that failed, each with its error.")
+    ] = False,
 ) -> None:
     """Print the logs of a flow's steps, including those inside loops and templates.
 
@@ -30,7 +34,9 @@ async def logs(
     from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 
     async with cli.admin() as admin:
-        root = (await admin.get_flow(GetFlowRequest(job_id=flow_id, from_root=True, depth=1))).root.job
+        root = (
+            await admin.get_flow(GetFlowRequest(job_id=flow_id, from_root=True, depth=1))
+        ).root.job
         printer = LogPrinter(cli, admin, root.job_id, only_failed=failed)
         await printer.print_new_lines()
         if follow:
@@ -58,11 +64,14 @@ class LogPrinter:
         from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 
         # Unlike GetFlow, this returns every item of a large loop.
-        request = ListJobsRequest(filter=JobFilter(flow_id=self._flow_id), oldest_first=True, skip_total=True)
+        request = ListJobsRequest(
+            filter=JobFilter(flow_id=self._flow_id), oldest_first=True, skip_total=True
+        )
         pages = paging.pages(self._admin.list_jobs, request, lambda page: page.jobs, None)
         jobs = [job async for page in pages for job in page.jobs]
         paths: dict[str, str] = {}
-        # Parents are listed before their children. The root has the flow's ID, and is left out of the paths.
+        # Parents are listed before their children. The root has the flow's ID, and is left out of
+        # the paths.
         for job in jobs:
             if job.job_id != self._flow_id:
                 parent_paths = [paths[parent] for parent in job.parent_ids if paths.get(parent)]
@@ -73,7 +82,8 @@ class LogPrinter:
             # Leave out a parent that never ran itself, and failed only because a child did.
             jobs = [job for job in failures if job.attempt or job.job_id not in parents]
         else:
-            # Only jobs that have started have logs, apart from the root, which has the log of the run itself.
+            # Only jobs that have started have logs, apart from the root, which has the log of the
+            # run itself.
             jobs = [job for job in jobs if job.starts or job.job_id == self._flow_id]
         for job in sorted(jobs, key=lambda job: job.started_at_ms):
             # A retry changes the finish time, so a retried job is read again.
@@ -98,14 +108,18 @@ class LogPrinter:
 
         cli = self._cli
         try:
-            lines = await self._readers.setdefault(job.job_id, LogReader(self._admin, job.job_id)).read()
+            lines = await self._readers.setdefault(
+                job.job_id, LogReader(self._admin, job.job_id)
+            ).read()
         except errors.JobNotFound:
             return  # Retention or a retry has just deleted it.
         for line in lines:
             self.print_line(job, path, line)
         cli.terminal.flush()
         if self._only_failed:
-            cli.terminal.note(f"{path} failed (job {job.job_id}): {job.finish_message or job_views.last_error(job)}")
+            cli.terminal.note(
+                f"{path} failed (job {job.job_id}): {job.finish_message or job_views.last_error(job)}"
+            )
         if job.finished_at_ms:
             self._finished.add((job.job_id, job.finished_at_ms))
         if lines or self._only_failed:

@@ -12,7 +12,11 @@ from anvilmq_cli.input.options import DryRun, ResetAttempts, option
 from anvilmq_cli.output.printer import Format
 
 if TYPE_CHECKING:
-    from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse, RetryFlowRequest, RetryFlowResponse
+    from anvilmq_proto.v1.flow_service_pb2 import (
+        PlanRetryResponse,
+        RetryFlowRequest,
+        RetryFlowResponse,
+    )
     from anvilmq_proto.v1.job_service_pb2 import RetryJobResponse
 
 _NOTHING_FAILED = (
@@ -28,15 +32,23 @@ async def retry(
     reset_attempts: ResetAttempts = False,
     from_step: Annotated[
         list[str] | None,
-        option("--from STEP", "Run this finished step of a graph again, and then every step after it."),
+        option(
+            "--from STEP", "Run this finished step of a graph again, and then every step after it."
+        ),
     ] = None,
     done: Annotated[
         list[str] | None,
-        option("--done STEP", "Record this failed step or item as completed, without running it. Can be repeated."),
+        option(
+            "--done STEP",
+            "Record this failed step or item as completed, without running it. Can be repeated.",
+        ),
     ] = None,
     result: Annotated[
         list[str] | None,
-        option("--result JSON|@FILE|-", "Result of a single --done step. Without it, steps that use the result fail."),
+        option(
+            "--result JSON|@FILE|-",
+            "Result of a single --done step. Without it, steps that use the result fail.",
+        ),
     ] = None,
     dry_run: DryRun = False,
 ) -> None:
@@ -69,7 +81,9 @@ async def retry(
             _print_plan(cli, await retry_plans.fetch(admin, request), flow_id)
         elif isinstance(request, RetryJobRequest):
             retried = await admin.retry_job(request)
-            print_outcome(cli, retried, step_lookup.describe_retry(first_step or "", retried.state), flow_id)
+            print_outcome(
+                cli, retried, step_lookup.describe_retry(first_step or "", retried.state), flow_id
+            )
             _print_warnings(cli, retried, flow_id)
         else:
             _print_flow_retry(cli, await admin.retry_flow(request), done_steps, flow_id)
@@ -78,7 +92,8 @@ async def retry(
 def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
     """Return the value of a repeatable option, or None if it is unset.
 
-    Raises UsageError if it was given different values, because ignoring one of them would repeat or lose work.
+    Raises UsageError if it was given different values, because ignoring one of them would repeat or
+    lose work.
     """
     if not given:
         return None
@@ -87,7 +102,9 @@ def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
     return given[0]
 
 
-def _flow_request(cli: Cli, flow_id: str, done_steps: list[str], results: list[str] | None) -> RetryFlowRequest:
+def _flow_request(
+    cli: Cli, flow_id: str, done_steps: list[str], results: list[str] | None
+) -> RetryFlowRequest:
     """Build the request that retries a whole flow, from --done and --result. Raises UsageError."""
     from anvilmq.tooling import retry_plans
     from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
@@ -110,7 +127,9 @@ def _flow_request(cli: Cli, flow_id: str, done_steps: list[str], results: list[s
     return request
 
 
-def _print_flow_retry(cli: Cli, response: RetryFlowResponse, done_steps: list[str], flow_id: str) -> None:
+def _print_flow_retry(
+    cli: Cli, response: RetryFlowResponse, done_steps: list[str], flow_id: str
+) -> None:
     """Print the steps that a retry marked as done, the number of jobs that it retried, and its warnings."""
     from anvilmq.tooling import retry_plans
 
@@ -175,6 +194,8 @@ def _print_warnings(
     if response.pinned_templates:
         cli.terminal.note(job_reasons.repinned(response.pinned_templates, is_applied=is_applied))
     if response.later_steps:
-        cli.terminal.error(f"warning: flow {flow_id}: {job_reasons.later_steps(response.later_steps)}")
+        cli.terminal.error(
+            f"warning: flow {flow_id}: {job_reasons.later_steps(response.later_steps)}"
+        )
     for warning in response.warnings:
         cli.terminal.error(f"warning: flow {flow_id}: {warning}")

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 SignalStep = Annotated[
     str | None,
     argument(
-        "[STEP]", "Name of a signal step, or a path such as deploy.approve. Defaults to the only one that is waiting."
+        "[STEP]",
+        "Name of a signal step, or a path such as deploy.approve. Defaults to the only one that is waiting.",
     ),
 ]
 IfStartedAt = Annotated[
@@ -54,7 +55,9 @@ async def steps(
         response = await step_lookup.fetch(admin, flow_id)
     if cli.printer.format == "name":
         root = response.root
-        for step in flow_steps.outline(root, fold=False) if unfolded else flow_steps.in_running_order(root):
+        for step in (
+            flow_steps.outline(root, fold=False) if unfolded else flow_steps.in_running_order(root)
+        ):
             cli.terminal.out(step.job.job_id)
         return
     flow_watching.print_tree(cli, response, fold=not unfolded, as_steps=True)
@@ -62,9 +65,13 @@ async def steps(
 
 async def list_approvals(
     cli: Cli,
-    flow_id: Annotated[str | None, argument("[ID]", "Show the approvals of this flow, with their data.")] = None,
+    flow_id: Annotated[
+        str | None, argument("[ID]", "Show the approvals of this flow, with their data.")
+    ] = None,
     *,
-    queue: Annotated[str | None, option("--queue QUEUE", "Only list approvals that belong to this queue.")] = None,
+    queue: Annotated[
+        str | None, option("--queue QUEUE", "Only list approvals that belong to this queue.")
+    ] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
     """List the steps that are waiting for approval.
@@ -76,12 +83,18 @@ async def list_approvals(
     from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest
     from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
-    request = ListApprovalsRequest(queue=queue or "", job_id=flow_id or "", include_data=bool(flow_id))
+    request = ListApprovalsRequest(
+        queue=queue or "", job_id=flow_id or "", include_data=bool(flow_id)
+    )
     async with cli.admin() as admin:
-        features.require({"listing approvals": "approvals"}, await admin.get_server_info(GetServerInfoRequest()))
+        features.require(
+            {"listing approvals": "approvals"}, await admin.get_server_info(GetServerInfoRequest())
+        )
         view = approval_views.view(cli.now_ms())
         listing = cli.printer.listing(view, detailed=bool(flow_id))
-        await paging.print_pages(listing, flags, admin.list_approvals, request, lambda page: page.approvals)
+        await paging.print_pages(
+            listing, flags, admin.list_approvals, request, lambda page: page.approvals
+        )
 
 
 async def approve(
@@ -92,7 +105,8 @@ async def approve(
     data: Annotated[
         str | None,
         option(
-            "-d --data JSON|@FILE|-", "The step's result. Use @FILE to read a file, or - for stdin. Defaults to true."
+            "-d --data JSON|@FILE|-",
+            "The step's result. Use @FILE to read a file, or - for stdin. Defaults to true.",
         ),
     ] = None,
     if_started_at: IfStartedAt = None,
@@ -113,8 +127,11 @@ async def approve(
     # The broker treats an empty value as `true`.
     value = b"" if data is None else values.json_text("--data", data, cli.terminal)
     if if_started_at is not None:
-        # Only DecideApproval can check the start time. Otherwise a signal is sent, which older brokers also support.
-        return await _decide(cli, flow_id, step, if_started_at, DecideApprovalRequest(approve_json=value.decode()))
+        # Only DecideApproval can check the start time. Otherwise a signal is sent, which older
+        # brokers also support.
+        return await _decide(
+            cli, flow_id, step, if_started_at, DecideApprovalRequest(approve_json=value.decode())
+        )
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
         name = step or step_lookup.awaiting_signal(root)
@@ -147,14 +164,21 @@ async def reject(
     from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 
     if if_started_at is not None:
-        # Only DecideApproval can check the start time. Otherwise the job is cancelled, which older brokers also support.
-        return await _decide(cli, flow_id, step, if_started_at, DecideApprovalRequest(reject_reason=reason))
+        # Only DecideApproval can check the start time. Otherwise the job is cancelled, which older
+        # brokers also support.
+        return await _decide(
+            cli, flow_id, step, if_started_at, DecideApprovalRequest(reject_reason=reason)
+        )
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
         name = step or step_lookup.awaiting_signal(root)
-        response = await admin.cancel_job(CancelJobRequest(job_id=step_lookup.undecided(root, name), reason=reason))
+        response = await admin.cancel_job(
+            CancelJobRequest(job_id=step_lookup.undecided(root, name), reason=reason)
+        )
     if response.ended_before:
-        raise exits.CommandExit(exits.CONFLICT, f"error: the step {name!r} ended before it could be rejected")
+        raise exits.CommandExit(
+            exits.CONFLICT, f"error: the step {name!r} ended before it could be rejected"
+        )
     if cli.printer.format.is_table:
         cli.terminal.out(f"{name} rejected")
     else:
@@ -162,11 +186,13 @@ async def reject(
     return exits.SUCCESS
 
 
-async def _decide(cli: Cli, flow_id: str, step: str | None, started_at: str, request: DecideApprovalRequest) -> int:
+async def _decide(
+    cli: Cli, flow_id: str, step: str | None, started_at: str, request: DecideApprovalRequest
+) -> int:
     """Send the approval or rejection in `request`, and print the outcome.
 
-    The broker refuses it if the step has been retried since `started_at`. Without a `step`, it applies to the only step
-    that is waiting.
+    The broker refuses it if the step has been retried since `started_at`. Without a `step`, it
+    applies to the only step that is waiting.
     """
     from anvilmq_cli.input import step_lookup
 
@@ -192,4 +218,6 @@ def _start_time_ms(text: str) -> int:
         moment = datetime.fromisoformat(text)
         if moment.tzinfo is not None and moment.timestamp() > 0:
             return round(moment.timestamp() * 1_000)
-    raise exits.UsageError("--if-started-at", f"must be the time that `anvilmq flow approvals ID` shows, got {text!r}")
+    raise exits.UsageError(
+        "--if-started-at", f"must be the time that `anvilmq flow approvals ID` shows, got {text!r}"
+    )

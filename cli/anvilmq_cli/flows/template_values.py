@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.types_pb2 import FlowNode
 
 
-async def for_run(cli: Cli, admin: Admin, template: str, pairs: list[str] | None, params_json: str | None) -> str:
+async def for_run(
+    cli: Cli, admin: Admin, template: str, pairs: list[str] | None, params_json: str | None
+) -> str:
     """Return the parameters as JSON, fetching the template if its parameter types are needed to parse --param."""
     declared: Iterable[pb.FlowParameter] = ()
     if pairs:
@@ -30,7 +32,9 @@ async def for_run(cli: Cli, admin: Admin, template: str, pairs: list[str] | None
     return as_text(cli, declared, pairs, params_json)
 
 
-def as_text(cli: Cli, declared: Iterable[pb.FlowParameter], pairs: list[str] | None, params_json: str | None) -> str:
+def as_text(
+    cli: Cli, declared: Iterable[pb.FlowParameter], pairs: list[str] | None, params_json: str | None
+) -> str:
     """Combine --params and --param into one JSON object. Values from --param take precedence."""
     parameters: dict[str, Any] = {}
     if params_json is not None:
@@ -55,7 +59,8 @@ def errors_named_by_flag(pairs: list[str] | None, params_json: str | None) -> It
     except CallError as error:
         if (problem := error.fields.get("parameters_json")) is not None:
             in_pairs = error.metadata.get("parameter") in values.pairs("--param", pairs)
-            # Blame --params only if it was given and the faulty parameter did not come from --param.
+            # Blame --params only if it was given and the faulty parameter did not come from
+            # --param.
             flag = "--param" if in_pairs or params_json is None else "--params"
             error.fields = {flag: problem.removeprefix("parameters_json: ")}
         for field, flag in (("run_time_ms", "--at"), ("time_zone", "--time-zone")):
@@ -81,7 +86,11 @@ def print_tree(cli: Cli, root: FlowNode) -> None:
         return
     for line in views.tree_lines(root):
         cli.terminal.out(line)
-    steps = [(step.name, step.job) for step in (*root.graph.steps, *root.graph.finally_steps) if step.HasField("job")]
+    steps = [
+        (step.name, step.job)
+        for step in (*root.graph.steps, *root.graph.finally_steps)
+        if step.HasField("job")
+    ]
     for name, job in steps or [(node.key or "root", node.job) for node in proto_values.walk(root)]:
         cli.terminal.out(f"{name}: {job.data.decode(errors='replace') or 'no data'}")
 

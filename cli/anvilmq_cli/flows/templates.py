@@ -40,7 +40,9 @@ async def list_templates(
     request = ListFlowTemplatesRequest(name_prefix=prefix or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(views.template(cli.now_ms()))
-        await paging.print_pages(listing, flags, admin.list_flow_templates, request, lambda page: page.templates)
+        await paging.print_pages(
+            listing, flags, admin.list_flow_templates, request, lambda page: page.templates
+        )
 
 
 async def get_template(cli: Cli, name: TemplateName) -> None:
@@ -87,17 +89,26 @@ async def apply(
     from anvilmq_proto.v1.types_pb2 import UPSERT_OUTCOME_UPDATED
 
     async def upsert(admin: Admin, template: FlowTemplate) -> UpsertFlowTemplateResponse:
-        response = await admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template, dry_run=dry_run))
+        response = await admin.upsert_flow_template(
+            UpsertFlowTemplateRequest(template=template, dry_run=dry_run)
+        )
         runs = response.template.runs
-        # Unpinned runs are unfinished runs that are not tied to a revision, so the edit affects them.
+        # Unpinned runs are unfinished runs that are not tied to a revision, so the edit affects
+        # them.
         if response.outcome == UPSERT_OUTCOME_UPDATED and runs.unpinned:
-            cli.terminal.note(f"warning: {template.name}: {job_reasons.edit_reaches_runs(runs.unpinned)}")
+            cli.terminal.note(
+                f"warning: {template.name}: {job_reasons.edit_reaches_runs(runs.unpinned)}"
+            )
         # Uncounted runs began before the current concurrency limit, which therefore ignores them.
         if runs.uncounted:
-            cli.terminal.note(f"warning: {template.name}: {job_reasons.uncounted_runs(runs.uncounted)}")
+            cli.terminal.note(
+                f"warning: {template.name}: {job_reasons.uncounted_runs(runs.uncounted)}"
+            )
         return response
 
-    return await applying.apply(cli, _entries(cli, files), views.upserted(), upsert, dry_run=dry_run)
+    return await applying.apply(
+        cli, _entries(cli, files), views.upserted(), upsert, dry_run=dry_run
+    )
 
 
 async def remove(
@@ -106,7 +117,10 @@ async def remove(
     *,
     force: Annotated[
         bool,
-        option("--force", "Delete even if schedules use the template. They skip their runs until it is recreated."),
+        option(
+            "--force",
+            "Delete even if schedules use the template. They skip their runs until it is recreated.",
+        ),
     ] = False,
 ) -> None:
     """Delete a template. A step that has yet to start it fails, unless its flow has updatePolicy: NewRuns."""
@@ -132,17 +146,21 @@ def lint(cli: Cli, files: Files) -> int:
     entries = documents.skip_other_resources(_entries(cli, files), "FlowTemplate", cli.terminal)
     problems: dict[str, list[str]] = {}
     warnings: dict[str, list[str]] = {}
-    # An entry's value is its template, or the error that made it invalid. An outline summarizes a template for the
-    # checks that span nested templates.
+    # An entry's value is its template, or the error that made it invalid. An outline summarizes a
+    # template for the checks that span nested templates.
     outlines = {
-        one.value.name: flow_files.outline(one.document) for one in entries if not isinstance(one.value, ManifestError)
+        one.value.name: flow_files.outline(one.document)
+        for one in entries
+        if not isinstance(one.value, ManifestError)
     }
     for entry in entries:
         if isinstance(entry.value, ManifestError):
             problems[entry.where] = [str(entry.value)]
             continue
         try:
-            unused = template_rules.lint(entry.value, flow_files.workspace_parameters(entry.document))
+            unused = template_rules.lint(
+                entry.value, flow_files.workspace_parameters(entry.document)
+            )
             outline = flow_files.outline(entry.document)
             problems[entry.where] = []
             warnings[entry.where] = [
@@ -164,7 +182,8 @@ def render(
     param: Parameter = None,
     params: Params = None,
     at: Annotated[
-        str | None, option("--at TIME", "Time to use for $(run.time) and $(run.date). Defaults to now.")
+        str | None,
+        option("--at TIME", "Time to use for $(run.time) and $(run.date). Defaults to now."),
     ] = None,
 ) -> None:
     """Print the flow that a template file would create.
@@ -187,7 +206,9 @@ def render(
     try:
         template_rules.lint(template)
     except ManifestError as error:
-        raise exits.CommandExit(exits.FAILED, f"error: {entries[0].where}: {entries[0].explain(str(error))}") from error
+        raise exits.CommandExit(
+            exits.FAILED, f"error: {entries[0].where}: {entries[0].explain(str(error))}"
+        ) from error
     parameters_json = template_values.as_text(cli, template.parameters, param, params)
     at_ms = times.timestamp_ms("--at", at) if at else cli.now_ms()
     try:

@@ -24,7 +24,9 @@ _LIVE: Final = (
     types.JOB_STATE_WAITING,
     types.JOB_STATE_DELAYED,
 )
-_RANKS: Final = {state: rank for rank, state in enumerate((*_FAILED, *_LIVE, types.JOB_STATE_COMPLETED))}
+_RANKS: Final = {
+    state: rank for rank, state in enumerate((*_FAILED, *_LIVE, types.JOB_STATE_COMPLETED))
+}
 """When there are too many siblings to show, prefer failed jobs and then unfinished ones."""
 
 
@@ -40,7 +42,9 @@ def _lines(tree: FlowTree, now_ms: int, head: str, indent: str, *, fold: bool) -
     for index, child in enumerate(shown):
         is_last = index == len(shown) - 1 and not rest
         child_indent = f"{indent}{'   ' if is_last else '│  '}"
-        yield from _lines(child, now_ms, f"{indent}{'└─ ' if is_last else '├─ '}", child_indent, fold=fold)
+        yield from _lines(
+            child, now_ms, f"{indent}{'└─ ' if is_last else '├─ '}", child_indent, fold=fold
+        )
     if rest:
         yield f"{indent}└─ {rest}"
 
@@ -50,7 +54,9 @@ def _folded(children: Sequence[FlowTree]) -> tuple[Sequence[FlowTree], Sequence[
     if len(children) <= MAX_SIBLINGS:
         return children, []
     # Unknown states from a newer broker rank last.
-    ranked = sorted(range(len(children)), key=lambda index: (_RANKS.get(children[index].job.state, 99), index))
+    ranked = sorted(
+        range(len(children)), key=lambda index: (_RANKS.get(children[index].job.state, 99), index)
+    )
     kept = set(ranked[: MAX_SIBLINGS - 1])
     shown = [child for index, child in enumerate(children) if index in kept]
     return shown, [child for index, child in enumerate(children) if index not in kept]
@@ -87,7 +93,9 @@ def _facts(tree: FlowTree, now_ms: int) -> Iterator[str]:
         yield f"waiting for {job.pending_children} of {job.child_count}"
         yield _blocking(tree.children)
     if job.blocked.reason:
-        yield truncate(one_line(f"blocked: {job_reasons.describe_blocked(job.blocked)}"), MAX_REASON_LENGTH)
+        yield truncate(
+            one_line(f"blocked: {job_reasons.describe_blocked(job.blocked)}"), MAX_REASON_LENGTH
+        )
     if job.attempt > 1:
         yield f"attempt {job.attempt}"
     if job.state == types.JOB_STATE_ACTIVE:

@@ -28,7 +28,10 @@ def progress_text(counts: types.JobCounts) -> str:
 
 
 def _parameters_text(flow: flows.FlowSummary) -> str:
-    values = {**flow.parameters, **{name: f"{value} (default)" for name, value in flow.defaults.items()}}
+    values = {
+        **flow.parameters,
+        **{name: f"{value} (default)" for name, value in flow.defaults.items()},
+    }
     return "\n".join(f"{name}={value}" for name, value in sorted(values.items()))
 
 
@@ -49,7 +52,10 @@ def summary(now_ms: int, root: types.Job) -> View[flows.FlowSummary]:
             ("Parameters", _parameters_text(flow)),
             ("State", _state_text(flow)),
             ("Reason", job_views.reason_text(flow)),
-            ("Waiting", job_reasons.explain_wait(root, now_ms) if flow_steps.awaits_slot(root) else ""),
+            (
+                "Waiting",
+                job_reasons.explain_wait(root, now_ms) if flow_steps.awaits_slot(root) else "",
+            ),
             ("Progress", f"{progress_text(flow.counts)} nodes"),
             ("Nodes", counts_text(flow.counts)),
             ("Created", time_text.relative(flow.created_at_ms, now_ms)),
@@ -75,7 +81,11 @@ def roots(now_ms: int, parameters: Mapping[str, str], times: Mapping[str, str]) 
             Column("FOR", lambda job: times.get(job.job_id, "")),
             Column("PARAMETERS", lambda job: parameters.get(job.job_id, "")),
             Column("PENDING", lambda job: str(job.pending_children or ""), wide=True),
-            Column("REASON", lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason), wide=True),
+            Column(
+                "REASON",
+                lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason),
+                wide=True,
+            ),
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
         ),
@@ -90,11 +100,16 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
         columns=(
             Column("NAME", lambda template: template.name),
             Column("NODES", lambda template: str(template.node_count)),
-            Column("PARAMETERS", lambda template: ",".join(parameter.name for parameter in template.parameters)),
+            Column(
+                "PARAMETERS",
+                lambda template: ",".join(parameter.name for parameter in template.parameters),
+            ),
             Column("OWNER", proto_values.owner_text),
             Column("AGE", lambda template: time_text.age(template.created_at_ms, now_ms)),
             Column("LAST RUN", lambda template: _last_run(template.last_run, now_ms)),
-            Column("UPDATED", lambda template: time_text.age(template.updated_at_ms, now_ms), wide=True),
+            Column(
+                "UPDATED", lambda template: time_text.age(template.updated_at_ms, now_ms), wide=True
+            ),
             Column("HASH", lambda template: template.content_hash, wide=True),
         ),
         details=lambda template: [
@@ -102,7 +117,10 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
             ("Description", template.description),
             ("Parameters", "\n".join(_parameter(parameter) for parameter in template.parameters)),
             ("Nodes", str(template.node_count or "")),
-            ("Steps" if template.root.HasField("graph") else "Tree", "\n".join(tree_lines(template.root))),
+            (
+                "Steps" if template.root.HasField("graph") else "Tree",
+                "\n".join(tree_lines(template.root)),
+            ),
             ("Version", template.version),
             ("Updates", "new runs only" if template.update_policy else ""),
             ("Concurrency", flow_steps.describe_concurrency(template)),
@@ -125,7 +143,10 @@ def upserted() -> View[templates.UpsertFlowTemplateResponse]:
     return View(
         columns=(
             Column("NAME", lambda response: response.template.name),
-            Column("OUTCOME", lambda response: proto_values.enum_label(types.UpsertOutcome, response.outcome)),
+            Column(
+                "OUTCOME",
+                lambda response: proto_values.enum_label(types.UpsertOutcome, response.outcome),
+            ),
             Column("NODES", lambda response: str(response.template.node_count)),
         ),
         details=lambda _: [],
@@ -138,11 +159,19 @@ def tree_lines(node: types.FlowNode, head: str = "", indent: str = "") -> list[s
     if node.HasField("graph"):
         return graph_views.definition_lines(node.graph)
     policy = proto_values.enum_label(types.ChildFailurePolicy, node.on_failure)
-    parts = [f"{node.key}  " if node.key else "", f"{node.job.queue}/{node.job.name}", f"  {policy}" if policy else ""]
+    parts = [
+        f"{node.key}  " if node.key else "",
+        f"{node.job.queue}/{node.job.name}",
+        f"  {policy}" if policy else "",
+    ]
     lines = [f"{head}{''.join(parts)}"]
     for index, child in enumerate(node.children):
         is_last = index == len(node.children) - 1
-        lines += tree_lines(child, f"{indent}{'└─ ' if is_last else '├─ '}", f"{indent}{'   ' if is_last else '│  '}")
+        lines += tree_lines(
+            child,
+            f"{indent}{'└─ ' if is_last else '├─ '}",
+            f"{indent}{'   ' if is_last else '│  '}",
+        )
     return lines
 
 

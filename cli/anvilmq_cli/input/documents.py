@@ -50,7 +50,8 @@ def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) 
             raise UsageError("", f"{source} contains no definitions")
         has_manifests = any(_kind(document) for document in documents)
         if has_manifests:
-            # Manifests may also be applied with kubectl, which reads an unquoted y or n as a boolean.
+            # Manifests may also be applied with kubectl, which reads an unquoted y or n as a
+            # boolean.
             warn_of_booleans(yaml_loader.lines_with_booleans(data), source, terminal)
         for position, document in enumerate(documents, start=1):
             name = _name(document)
@@ -72,7 +73,9 @@ def warn_of_booleans(lines: list[int], source: str, terminal: Terminal) -> None:
     if lines:
         noun = "lines" if len(lines) > 1 else "line"
         listed = f"{noun} {', '.join(map(str, lines))}"
-        terminal.error(f"warning: {source}: {listed}: kubectl reads y and n as booleans; put them in quotes")
+        terminal.error(
+            f"warning: {source}: {listed}: kubectl reads y and n as booleans; put them in quotes"
+        )
 
 
 def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
@@ -86,7 +89,9 @@ def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list
         raise UsageError("", str(error)) from None
 
 
-def reject_duplicates(entries: list[Entry[T]], kind: str, name_of: Callable[[T], str]) -> list[Entry[T]]:
+def reject_duplicates(
+    entries: list[Entry[T]], kind: str, name_of: Callable[[T], str]
+) -> list[Entry[T]]:
     """Replace each definition that repeats an earlier name with an error."""
     checked, seen = list(entries), set()
     for index, entry in enumerate(entries):
@@ -112,7 +117,9 @@ def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal)
     if len(others) == len(entries):
         return entries
     for index, other in others.items():
-        terminal.note(f"{entries[index].where}: the {other} was not checked; use `kubectl apply --dry-run=server`")
+        terminal.note(
+            f"{entries[index].where}: the {other} was not checked; use `kubectl apply --dry-run=server`"
+        )
     return [entry for index, entry in enumerate(entries) if index not in others]
 
 

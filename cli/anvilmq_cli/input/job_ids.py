@@ -22,6 +22,10 @@ def resolve(values: dict[str, Any], find_flow: Callable[[str], str] | None) -> d
     def convert(name: str, value: Any) -> Any:
         if isinstance(value, list):
             return list(map(canonical, value))
-        return find_flow(value) if find_flow and name == "flow_id" and not _ID.fullmatch(value) else canonical(value)
+        return (
+            find_flow(value)
+            if find_flow and name == "flow_id" and not _ID.fullmatch(value)
+            else canonical(value)
+        )
 
     return values | {name: convert(name, values[name]) for name in _PARAMETERS if values.get(name)}

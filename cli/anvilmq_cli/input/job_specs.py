@@ -33,18 +33,27 @@ class IdempotencyMode(enum.StrEnum):
 
 class _SpecFlags(TypedDict):
     priority: Annotated[
-        int | None, option("--priority N", "Priority from 0 (the default) to 2097151. Lower numbers run first.")
+        int | None,
+        option(
+            "--priority N", "Priority from 0 (the default) to 2097151. Lower numbers run first."
+        ),
     ]
-    delay: Annotated[str | None, option("--delay DURATION", "Time to wait before the job can start, such as 5m.")]
+    delay: Annotated[
+        str | None, option("--delay DURATION", "Time to wait before the job can start, such as 5m.")
+    ]
     run_at: Annotated[
         str | None,
-        option("--run-at TIME", "Earliest start time, such as 2030-01-31T09:30:00Z. Cannot be combined with --delay."),
+        option(
+            "--run-at TIME",
+            "Earliest start time, such as 2030-01-31T09:30:00Z. Cannot be combined with --delay.",
+        ),
     ]
     lifo: Annotated[bool, option("--lifo", "Run before other waiting jobs of the same priority.")]
     idempotency_key: Annotated[
         str | None,
         option(
-            "--idempotency-key KEY", "Return the existing job if one was already added with this queue, name and key."
+            "--idempotency-key KEY",
+            "Return the existing job if one was already added with this queue, name and key.",
         ),
     ]
     idempotency_mode: Annotated[
@@ -56,11 +65,17 @@ class _SpecFlags(TypedDict):
     ]
     match_key_only: Annotated[
         bool,
-        option("--match-key-only", "Return the job that has --idempotency-key even if its payload or options differ."),
+        option(
+            "--match-key-only",
+            "Return the job that has --idempotency-key even if its payload or options differ.",
+        ),
     ]
     custom_id: Annotated[
         str | None,
-        option("--custom-id ID", "Your own ID for the job. If the queue has a job with this ID, return that job."),
+        option(
+            "--custom-id ID",
+            "Your own ID for the job. If the queue has a job with this ID, return that job.",
+        ),
     ]
     dedup_id: Annotated[
         str | None,
@@ -80,7 +95,8 @@ class _SpecFlags(TypedDict):
         ),
     ]
     dedup_ttl: Annotated[
-        str | None, option("--dedup-ttl DURATION", "Length of the throttle or debounce window, up to 30d.")
+        str | None,
+        option("--dedup-ttl DURATION", "Length of the throttle or debounce window, up to 30d."),
     ]
     group_id: Annotated[
         str | None,
@@ -97,13 +113,21 @@ class _SpecFlags(TypedDict):
             "Defaults to the arrival time.",
         ),
     ]
-    label: Annotated[list[str] | None, option("--label KEY=VALUE", "Label for filtering jobs. Can be repeated.")]
+    label: Annotated[
+        list[str] | None, option("--label KEY=VALUE", "Label for filtering jobs. Can be repeated.")
+    ]
     header: Annotated[
         list[str] | None,
-        option("--header KEY=VALUE", "Header to pass to the handler. The key must be lowercase. Can be repeated."),
+        option(
+            "--header KEY=VALUE",
+            "Header to pass to the handler. The key must be lowercase. Can be repeated.",
+        ),
     ]
     expires_after: Annotated[
-        str | None, option("--expires-after DURATION", "Cancel the job if it has not started within this time.")
+        str | None,
+        option(
+            "--expires-after DURATION", "Cancel the job if it has not started within this time."
+        ),
     ]
     expires_at: Annotated[
         str | None,
@@ -118,7 +142,8 @@ class PolicyFlags(TypedDict):
     """The job options that a queue can also set as defaults."""
 
     max_attempts: Annotated[
-        int | None, option("--max-attempts N", "Maximum number of attempts, including the first (1 to 1000).")
+        int | None,
+        option("--max-attempts N", "Maximum number of attempts, including the first (1 to 1000)."),
     ]
     backoff: Annotated[
         str | None,
@@ -129,10 +154,14 @@ class PolicyFlags(TypedDict):
     ]
     lease: Annotated[
         str | None,
-        option("--lease DURATION", "How long a worker can go without a heartbeat before it loses the job (1s to 1h)."),
+        option(
+            "--lease DURATION",
+            "How long a worker can go without a heartbeat before it loses the job (1s to 1h).",
+        ),
     ]
     attempt_timeout: Annotated[
-        str | None, option("--attempt-timeout DURATION", "Time limit for each attempt. Use 0 for no limit.")
+        str | None,
+        option("--attempt-timeout DURATION", "Time limit for each attempt. Use 0 for no limit."),
     ]
     max_stalled: Annotated[
         int | None,
@@ -158,10 +187,16 @@ class PolicyFlags(TypedDict):
         ),
     ]
     retain_failed: Annotated[
-        str | None, option("--retain-failed DURATION", "How long to keep the job after it fails or is cancelled.")
+        str | None,
+        option(
+            "--retain-failed DURATION", "How long to keep the job after it fails or is cancelled."
+        ),
     ]
     receipt_ttl: Annotated[
-        str | None, option("--receipt-ttl DURATION", "How long to keep the idempotency key after the job finishes.")
+        str | None,
+        option(
+            "--receipt-ttl DURATION", "How long to keep the idempotency key after the job finishes."
+        ),
     ]
 
 
@@ -195,7 +230,9 @@ def _set_deduplication(spec: JobSpec, flag: str, text: str) -> None:
         case "--dedup-id":
             spec.deduplication.id = values.key(flag, text)
         case "--dedup-mode":
-            spec.deduplication.MergeFrom(Deduplication(mode=values.enum_name(flag, DeduplicationMode, text)))
+            spec.deduplication.MergeFrom(
+                Deduplication(mode=values.enum_name(flag, DeduplicationMode, text))
+            )
         case _:
             spec.deduplication.ttl_ms = times.duration_ms(flag, text)
 
@@ -212,7 +249,9 @@ def naming_flags() -> Iterator[None]:
             if flag := flag_for_field(field):
                 # The description starts with the field's path, which can be relative to the job.
                 path, _, detail = problem.partition(": ")
-                raise UsageError(flag, f"{detail if field.endswith(path) else problem} ({error.reason})") from error
+                raise UsageError(
+                    flag, f"{detail if field.endswith(path) else problem} ({error.reason})"
+                ) from error
         raise
 
 
@@ -243,7 +282,9 @@ def _to_sdk_option(name: str, flag: str, value: Any) -> tuple[str, Any]:
         case "group_id":
             return name, values.group_id(value)
         case "order_key":
-            return name, int(value) if re.fullmatch(r"-?[0-9]{1,19}", value) else times.timestamp_ms(flag, value)
+            return name, int(value) if re.fullmatch(
+                r"-?[0-9]{1,19}", value
+            ) else times.timestamp_ms(flag, value)
         case "backoff":
             return name, _backoff(flag, value)
         case _:
@@ -257,8 +298,16 @@ def _backoff(flag: str, text: str) -> Backoff:
     delay, *more = rest.split(",")
     settings = values.pairs(flag, more)
     max_delay, jitter = settings.pop("max", None), settings.pop("jitter", None)
-    if kind not in {"fixed", "exponential"} or not delay or settings or (kind == "fixed" and max_delay):
-        raise UsageError(flag, f"expected a value such as fixed:5s or exponential:1s,max=5m,jitter=0.25, got {text!r}")
+    if (
+        kind not in {"fixed", "exponential"}
+        or not delay
+        or settings
+        or (kind == "fixed" and max_delay)
+    ):
+        raise UsageError(
+            flag,
+            f"expected a value such as fixed:5s or exponential:1s,max=5m,jitter=0.25, got {text!r}",
+        )
     try:
         jitter_fraction = float(jitter) if jitter is not None else None
         if kind == "fixed":

@@ -20,15 +20,24 @@ def argument(metavar: str, help: str) -> Any:
 File = Annotated[str, argument("FILE|-", "YAML or JSON file. Use - for stdin.")]
 Files = Annotated[list[str], argument("FILE|-", "YAML or JSON files. Use - for stdin.")]
 QueueName = Annotated[str, argument("QUEUE", "Queue name.")]
-Wait = Annotated[bool, option("--wait", "Wait for the result and print it. Exit with code 1 on failure.")]
+Wait = Annotated[
+    bool, option("--wait", "Wait for the result and print it. Exit with code 1 on failure.")
+]
 Log = Annotated[bool, option("--log", "Print the job's log to stderr while waiting.")]
 Yes = Annotated[bool, option("-y --yes", "Skip the confirmation prompt.")]
 DryRun = Annotated[bool, option("--dry-run", "Show what would happen without changing anything.")]
-NamePrefix = Annotated[str | None, option("--prefix TEXT", "Only list names that start with this text.")]
-CancelReason = Annotated[str | None, option("--reason TEXT", "Reason to record on each job, up to 1 KiB.")]
+NamePrefix = Annotated[
+    str | None, option("--prefix TEXT", "Only list names that start with this text.")
+]
+CancelReason = Annotated[
+    str | None, option("--reason TEXT", "Reason to record on each job, up to 1 KiB.")
+]
 SkipCompensation = Annotated[
     bool, option("--force", "Skip or stop clean-up steps and the compensation of durable handlers.")
 ]
 ResetAttempts = Annotated[
-    bool, option("--reset-attempts", "Reset the attempt count. By default, each job gets one more attempt.")
+    bool,
+    option(
+        "--reset-attempts", "Reset the attempt count. By default, each job gets one more attempt."
+    ),
 ]

@@ -52,7 +52,9 @@ def undecided(root: FlowTree, name: str) -> str:
     """Return the job ID of a signal step that has not finished."""
     step = _find(root, name)
     if step.node.step.kind != STEP_KIND_SIGNAL:
-        raise exits.UsageError("STEP", f"{name!r} is not a signal step; use `anvilmq job cancel {step.job.job_id}`")
+        raise exits.UsageError(
+            "STEP", f"{name!r} is not a signal step; use `anvilmq job cancel {step.job.job_id}`"
+        )
     if step.job.finished_at_ms:
         raise exits.CommandExit(exits.CONFLICT, f"error: the step {name!r} is already {step.phase}")
     return step.job.job_id
@@ -62,7 +64,9 @@ def _find(root: FlowTree, name: str) -> flow_steps.FlowStep:
     steps = all_steps(root)
     if (step := next((step for step in steps if step.path == name), None)) is None:
         known = ", ".join(step.path for step in steps[:20])
-        raise exits.CommandExit(exits.NOT_FOUND, f"error: the flow has no step {name!r}; its steps include {known}")
+        raise exits.CommandExit(
+            exits.NOT_FOUND, f"error: the flow has no step {name!r}; its steps include {known}"
+        )
     return step
 
 
@@ -70,10 +74,14 @@ def awaiting_signal(root: FlowTree) -> str:
     """Return the name of the only step that is waiting for its signal."""
     names = [step.path for step in all_steps(root) if step.phase == "awaiting_signal"]
     if not names:
-        message = f"error: no step is waiting for a signal; see `anvilmq flow steps {root.job.job_id}`"
+        message = (
+            f"error: no step is waiting for a signal; see `anvilmq flow steps {root.job.job_id}`"
+        )
         raise exits.CommandExit(exits.CONFLICT, message)
     if len(names) > 1:
-        raise exits.UsageError("STEP", f"is required, because several steps are waiting: {', '.join(names[:20])}")
+        raise exits.UsageError(
+            "STEP", f"is required, because several steps are waiting: {', '.join(names[:20])}"
+        )
     return names[0]
 
 

@@ -16,7 +16,11 @@ def lint(template: pb.FlowTemplate, used_elsewhere: Collection[str] = ()) -> lis
     """Return the template's warnings. Raises ManifestError for its first error."""
     with as_manifest_error():
         spec = offline.check_template(template)
-    return [f"params: {name} is never used" for name in templates.unused_parameters(spec) if name not in used_elsewhere]
+    return [
+        f"params: {name} is never used"
+        for name in templates.unused_parameters(spec)
+        if name not in used_elsewhere
+    ]
 
 
 def render(template: pb.FlowTemplate, parameters_json: str, at_ms: int) -> types_pb2.FlowNode:
@@ -34,4 +38,6 @@ def as_manifest_error() -> Iterator[None]:
         field, message = error.rejection.field, error.rejection.message
         # The message of a job's own error starts with only the last part of its path.
         head, _, problem = message.partition(": ")
-        raise ManifestError(f"{field}: {problem}" if problem and field.endswith(head) else message) from error
+        raise ManifestError(
+            f"{field}: {problem}" if problem and field.endswith(head) else message
+        ) from error

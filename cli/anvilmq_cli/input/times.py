@@ -19,10 +19,15 @@ def duration_ms(flag: str, text: str) -> int:
 def date_or_time(flag: str, text: str) -> date:
     """Parse an ISO 8601 date, or a time with or without a UTC offset. Raises UsageError if it is invalid."""
     try:
-        return datetime.fromisoformat(text) if len(text) > len("YYYY-MM-DD") else date.fromisoformat(text)
+        return (
+            datetime.fromisoformat(text)
+            if len(text) > len("YYYY-MM-DD")
+            else date.fromisoformat(text)
+        )
     except ValueError as error:
         raise UsageError(
-            flag, f"expected a date such as 2026-03-01 or a time such as 2026-03-01T09:30, got {text!r}"
+            flag,
+            f"expected a date such as 2026-03-01 or a time such as 2026-03-01T09:30, got {text!r}",
         ) from error
 
 
@@ -31,7 +36,11 @@ def timestamp_ms(flag: str, text: str) -> int:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError as error:
-        raise UsageError(flag, f"expected a time such as 2030-01-31T09:30:00Z, got {text!r}") from error
+        raise UsageError(
+            flag, f"expected a time such as 2030-01-31T09:30:00Z, got {text!r}"
+        ) from error
     if moment.tzinfo is None:
-        raise UsageError(flag, f"{text!r} has no time zone; add Z for UTC or an offset such as +01:00")
+        raise UsageError(
+            flag, f"{text!r} has no time zone; add Z for UTC or an offset such as +01:00"
+        )
     return round(moment.timestamp() * 1_000)

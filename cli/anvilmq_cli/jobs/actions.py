@@ -1,7 +1,8 @@
 """Cancels, retries, redrives, promotes or deletes jobs by ID or by filter.
 
-The broker normally applies a filter itself. The CLI lists the jobs and processes them one by one only if it must print
-their IDs, if the broker is too old, or if the token may cancel individual jobs but lacks the admin scope.
+The broker normally applies a filter itself. The CLI lists the jobs and processes them one by one
+only if it must print their IDs, if the broker is too old, or if the token may cancel individual
+jobs but lacks the admin scope.
 """
 
 from __future__ import annotations
@@ -17,7 +18,14 @@ from anvilmq.tooling import job_reasons, lost_files
 from anvilmq.tooling.action_pages import FilterRequest
 from anvilmq.tooling.flow_steps import RUNNING_STATES
 from anvilmq_cli import exits
-from anvilmq_cli.calls.bulk_actions import REMOVAL_OUTCOMES, SKIPPED, Report, count_matches, count_text, preview
+from anvilmq_cli.calls.bulk_actions import (
+    REMOVAL_OUTCOMES,
+    SKIPPED,
+    Report,
+    count_matches,
+    count_text,
+    preview,
+)
 from anvilmq_cli.calls.paging import pages
 from anvilmq_cli.jobs import filters
 from anvilmq_cli.output.messages import describe_error
@@ -56,7 +64,8 @@ class Action(NamedTuple):
         act: Processes one job and returns the outcome and the number of jobs affected.
         request: Builds the request that lets the broker process all matching jobs.
         children_first: Whether a job in a flow must be processed after its descendants.
-        resumed_job: Returns the ID of the job that the action resumes, if that is not the matching job itself.
+        resumed_job: Returns the ID of the job that the action resumes, if that is not the matching
+            job itself.
     """
 
     name: str
@@ -73,10 +82,13 @@ def cancel(reason: str, *, force: bool = False) -> Action:
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
         """Cancel one job, and return its outcome and the number of jobs affected."""
-        response = await admin.cancel_job(CancelJobRequest(job_id=job_id, reason=reason, force=force))
+        response = await admin.cancel_job(
+            CancelJobRequest(job_id=job_id, reason=reason, force=force)
+        )
         if response.signalled:
             return "signalled", 1  # The job is running, and its worker has been asked to stop.
-        # Older brokers do not set `ended_before`, but any other state also shows that the job had already finished.
+        # Older brokers do not set `ended_before`, but any other state also shows that the job had
+        # already finished.
         was_already_finished = response.ended_before or response.state != types.JOB_STATE_CANCELLED
         return "ended" if was_already_finished else "cancelled", 1
 
@@ -85,11 +97,21 @@ def cancel(reason: str, *, force: bool = False) -> Action:
         "signalled": "asked to stop",
         "ended": "already finished",
     }
-    return Action("cancel", outcomes, RUNNING_STATES, act, partial(CancelJobsRequest, reason=reason, force=force))
+    return Action(
+        "cancel",
+        outcomes,
+        RUNNING_STATES,
+        act,
+        partial(CancelJobsRequest, reason=reason, force=force),
+    )
 
 
 def retry(
-    *, reset_attempts: bool, restart: bool = False, skip_compensated: bool = False, warn: Callable[[str], None]
+    *,
+    reset_attempts: bool,
+    restart: bool = False,
+    skip_compensated: bool = False,
+    warn: Callable[[str], None],
 ) -> Action:
     """Return the action that retries jobs. Children go first so that their parents wait for them again."""
 
@@ -109,7 +131,9 @@ def retry(
         return "retried", 1
 
     outcomes = {"retried": "retried", SKIPPED: "skipped"}
-    request = partial(RetryJobsRequest, reset_attempts=reset_attempts, skip_compensated=skip_compensated)
+    request = partial(
+        RetryJobsRequest, reset_attempts=reset_attempts, skip_compensated=skip_compensated
+    )
     return Action("retry", outcomes, (types.JOB_STATE_FAILED,), act, request, children_first=True)
 
 
@@ -148,10 +172,13 @@ def promote(*, include_sleeping: bool) -> Action:
         if not include_sleeping:
             wait = (await admin.get_job(GetJobRequest(job_id=job_id))).job.wait
             kinds = {checkpoint.kind for checkpoint in wait.checkpoints}
-            # A durable handler's backoff after a failed step may be cut short. Its other waits need the flag.
+            # A durable handler's backoff after a failed step may be cut short. Its other waits need
+            # the flag.
             other_waits = kinds - {types.CHECKPOINT_KIND_STEP_FAILURE}
             if other_waits:
-                raise errors.JobStateConflict("its handler is waiting; add --include-sleeping to end a sleep")
+                raise errors.JobStateConflict(
+                    "its handler is waiting; add --include-sleeping to end a sleep"
+                )
         await admin.promote_job(PromoteJobRequest(job_id=job_id))
         return "promoted", 1
 
@@ -172,7 +199,14 @@ def remove(*, force: bool) -> Action:
         response = await admin.delete_job(DeleteJobRequest(job_id=job_id, force=force))
         return "removed", response.deleted_count
 
-    return Action("remove", REMOVAL_OUTCOMES, (), act, partial(DeleteJobsRequest, force=force), children_first=True)
+    return Action(
+        "remove",
+        REMOVAL_OUTCOMES,
+        (),
+        act,
+        partial(DeleteJobsRequest, force=force),
+        children_first=True,
+    )
 
 
 class ActionRunner:
@@ -192,11 +226,16 @@ class ActionRunner:
         """Process the given jobs and return the exit code. Missing and skipped jobs do not stop the others."""
         unique_ids = list(dict.fromkeys(job_ids))
         if dry_run:
-            self._cli.terminal.note(f"up to {count_text(len(unique_ids))} would be {self._report.success}")
+            self._cli.terminal.note(
+                f"up to {count_text(len(unique_ids))} would be {self._report.success}"
+            )
             return exits.SUCCESS
-        # IDs increase over time and parents are created first, so descending order puts children before parents.
+        # IDs increase over time and parents are created first, so descending order puts children
+        # before parents.
         batches = (
-            [[job_id] for job_id in sorted(unique_ids, reverse=True)] if self._action.children_first else [unique_ids]
+            [[job_id] for job_id in sorted(unique_ids, reverse=True)]
+            if self._action.children_first
+            else [unique_ids]
         )
         for batch in batches:
             await self._process(batch, report_all=True)
@@ -209,7 +248,9 @@ class ActionRunner:
         if not job_filter.states:
             job_filter.states.extend(self._action.states)
         request = self._action.request(filter=job_filter, all_queues=not job_filter.queue)
-        count = await self._preview_skips(request, dry_run=dry_run) or await self._count_on_broker(request)
+        count = await self._preview_skips(request, dry_run=dry_run) or await self._count_on_broker(
+            request
+        )
         if count is None:
             return await self._one_by_one(job_filter, ask=ask, dry_run=dry_run)
         if not self._confirm(count, ask=ask, dry_run=dry_run):
@@ -241,7 +282,9 @@ class ActionRunner:
             result = await preview(self._cli, self._admin, request)
         except (errors.Unimplemented, errors.PermissionDenied) as error:
             if isinstance(error, errors.Unimplemented) and request.skip_compensated:
-                self._cli.terminal.error("warning: this broker is too old to skip the jobs that were compensated")
+                self._cli.terminal.error(
+                    "warning: this broker is too old to skip the jobs that were compensated"
+                )
             request.skip_compensated = False
             return None
         if result.compensated:
@@ -251,7 +294,9 @@ class ActionRunner:
                 "--restart` on the job that ran those steps, not on a job that it called"
             )
         if result.handled and dry_run:
-            self._cli.terminal.error(f"warning: skipping {count_text(len(result.handled))} whose failure was handled")
+            self._cli.terminal.error(
+                f"warning: skipping {count_text(len(result.handled))} whose failure was handled"
+            )
         self._report.warn_of_compensated(result.compensated if dry_run else ())
         self._compensated, self._handled = set(result.compensated), set(result.handled)
         return None if self._cli.printer.format is Format.NAME else result.processed
@@ -261,7 +306,8 @@ class ActionRunner:
         if isinstance(request, RedriveJobsRequest) and request.failed_in:
             # A job list cannot be filtered by this field.
             return await count_matches(self._cli, self._admin, request)
-        # DeleteJobs rejects a filter for active jobs without `force`, whereas this command reports them as skipped.
+        # DeleteJobs rejects a filter for active jobs without `force`, whereas this command reports
+        # them as skipped.
         skips_active = isinstance(request, DeleteJobsRequest) and not request.force
         if self._cli.printer.format is Format.NAME or (
             skips_active and types.JOB_STATE_ACTIVE in request.filter.states
@@ -274,14 +320,20 @@ class ActionRunner:
 
     async def _one_by_one(self, job_filter: JobFilter, *, ask: bool, dry_run: bool) -> int:
         first = await self._admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=1))
-        if not self._confirm(first.total, ask=ask, dry_run=dry_run, is_capped=first.total_is_capped):
+        if not self._confirm(
+            first.total, ask=ask, dry_run=dry_run, is_capped=first.total_is_capped
+        ):
             return exits.SUCCESS
-        # Paging from newest to oldest terminates even while jobs are being added. It also lists children before their
-        # parents.
+        # Paging from newest to oldest terminates even while jobs are being added. It also lists
+        # children before their parents.
         request = ListJobsRequest(filter=job_filter)
         with self._report.progress(None if first.total_is_capped else first.total) as progress:
             async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None):
-                for batch in _children_first_batches(page.jobs) if self._action.children_first else [page.jobs]:
+                for batch in (
+                    _children_first_batches(page.jobs)
+                    if self._action.children_first
+                    else [page.jobs]
+                ):
                     await self._process([job.job_id for job in batch], report_all=False)
                     progress.add(len(batch))
         return self._report.finish()

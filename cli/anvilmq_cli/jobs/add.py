@@ -17,11 +17,14 @@ if TYPE_CHECKING:
 
 def add(
     cli: Cli,
-    queue: Annotated[str, argument("QUEUE", "Queue to add the job to. It is created on first use.")],
+    queue: Annotated[
+        str, argument("QUEUE", "Queue to add the job to. It is created on first use.")
+    ],
     name: Annotated[str, argument("NAME", "Job name, which selects the handler.")],
     *,
     data: Annotated[
-        str | None, option("-d --data JSON|@FILE|-", "Job payload. Use @FILE to read a file, or - for stdin.")
+        str | None,
+        option("-d --data JSON|@FILE|-", "Job payload. Use @FILE to read a file, or - for stdin."),
     ] = None,
     content_type: Annotated[
         str | None, option("--content-type TYPE", "MIME type of the payload. Defaults to JSON.")
@@ -64,7 +67,10 @@ async def _add(cli: Cli, spec: JobSpec, *, wait: bool, log: bool) -> int:
         with job_specs.naming_flags():
             response = await admin.add_job(AddJobRequest(job=spec))
         if response.existing:
-            names = {MATCHED_BY_DEDUPLICATION: "deduplication ID", MATCHED_BY_CUSTOM_ID: "custom ID"}
+            names = {
+                MATCHED_BY_DEDUPLICATION: "deduplication ID",
+                MATCHED_BY_CUSTOM_ID: "custom ID",
+            }
             match = names.get(response.matched_by, "idempotency key")
             cli.terminal.note(f"job {response.job_id} already exists with this {match}")
         elif response.replaced_job_id:

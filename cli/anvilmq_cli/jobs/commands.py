@@ -8,7 +8,16 @@ from anvilmq_cli import exits
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
-from anvilmq_cli.input.options import CancelReason, DryRun, Log, ResetAttempts, SkipCompensation, Yes, argument, option
+from anvilmq_cli.input.options import (
+    CancelReason,
+    DryRun,
+    Log,
+    ResetAttempts,
+    SkipCompensation,
+    Yes,
+    argument,
+    option,
+)
 from anvilmq_cli.jobs import filters
 from anvilmq_cli.jobs.filters import FilterFlags
 from anvilmq_cli.output.printer import Format
@@ -20,7 +29,11 @@ if TYPE_CHECKING:
 
 JobId = Annotated[str, argument("ID", "Job ID.")]
 IncludeCompensated = Annotated[
-    bool, option("--include-compensated", "With filters, also retry the jobs that ran steps after their failure.")
+    bool,
+    option(
+        "--include-compensated",
+        "With filters, also retry the jobs that ran steps after their failure.",
+    ),
 ]
 
 
@@ -33,15 +46,24 @@ async def list_jobs(
     *,
     search: Annotated[
         str | None,
-        option("--search TEXT", "Match jobs whose ID, custom ID, name or idempotency key contains this text."),
+        option(
+            "--search TEXT",
+            "Match jobs whose ID, custom ID, name or idempotency key contains this text.",
+        ),
     ] = None,
     in_contents: Annotated[
-        bool, option("--in-contents", "Make --search also match errors, and payloads of up to 8 KiB.")
+        bool,
+        option("--in-contents", "Make --search also match errors, and payloads of up to 8 KiB."),
     ] = False,
-    by_finish_time: Annotated[bool, option("--by-finish-time", "Order finished jobs by when they finished.")] = False,
+    by_finish_time: Annotated[
+        bool, option("--by-finish-time", "Order finished jobs by when they finished.")
+    ] = False,
     oldest_first: Annotated[bool, option("--oldest-first", "List the oldest jobs first.")] = False,
     full: Annotated[
-        bool, option("--full", "Include the payload, result, attempts and policy in JSON and YAML output.")
+        bool,
+        option(
+            "--full", "Include the payload, result, attempts and policy in JSON and YAML output."
+        ),
     ] = False,
     **flags: Unpack[ListFlags],
 ) -> None:
@@ -89,7 +111,9 @@ async def errors(cli: Cli, **flags: Unpack[FilterFlags]) -> None:
     now = cli.now_ms()
     async with cli.admin() as admin:
         with Progress(cli.terminal, cli.clock, "group", unit="jobs", total=None) as progress:
-            groups = await error_groups.fetch_all(admin, filters.from_flags(flags, now), progress.add)
+            groups = await error_groups.fetch_all(
+                admin, filters.from_flags(flags, now), progress.add
+            )
     listing = cli.printer.listing(job_views.error_group_view(now))
     listing.add(groups)
     listing.end("")
@@ -132,7 +156,9 @@ async def logs(
     cli: Cli,
     job_id: JobId,
     *,
-    follow: Annotated[bool, option("-f --follow", "Keep printing new lines until the job finishes.")] = False,
+    follow: Annotated[
+        bool, option("-f --follow", "Keep printing new lines until the job finishes.")
+    ] = False,
 ) -> None:
     """Print a job's log. The broker keeps 1,000 lines: the first 100 and the most recent."""
     from anvilmq_cli.calls.results import print_log
@@ -193,7 +219,10 @@ async def retry(
     reset_attempts: ResetAttempts = False,
     restart: Annotated[
         bool,
-        option("--restart", "Delete the saved steps, signals and called children of the jobs that you name by ID."),
+        option(
+            "--restart",
+            "Delete the saved steps, signals and called children of the jobs that you name by ID.",
+        ),
     ] = False,
     include_compensated: IncludeCompensated = False,
     yes: Yes = False,
@@ -218,7 +247,9 @@ async def retry(
     _require_ids_or_filters(job_ids, flags, "retry")
     filters.require_terminal(flags)
     if restart and not job_ids:
-        raise exits.UsageError("--restart", "cannot be combined with filters, because it repeats finished steps")
+        raise exits.UsageError(
+            "--restart", "cannot be combined with filters, because it repeats finished steps"
+        )
     action = actions.retry(
         reset_attempts=reset_attempts,
         restart=restart,
@@ -230,10 +261,15 @@ async def retry(
 
 async def redrive(
     cli: Cli,
-    job_ids: Annotated[list[str] | None, argument("ID", "IDs of the dead letters to send back.")] = None,
+    job_ids: Annotated[
+        list[str] | None, argument("ID", "IDs of the dead letters to send back.")
+    ] = None,
     *,
     failed_in: Annotated[
-        str | None, option("--failed-in QUEUE", "With filters, send back only the jobs that failed in this queue.")
+        str | None,
+        option(
+            "--failed-in QUEUE", "With filters, send back only the jobs that failed in this queue."
+        ),
     ] = None,
     include_compensated: IncludeCompensated = False,
     yes: Yes = False,
@@ -254,7 +290,9 @@ async def redrive(
     _require_ids_or_filters(job_ids, flags, "redrive")
     if failed_in is not None and (job_ids or not failed_in):
         raise exits.UsageError("--failed-in", "must name a queue, and cannot be combined with IDs")
-    action = actions.redrive(failed_in or "", skip_compensated=not include_compensated, warn=cli.terminal.error)
+    action = actions.redrive(
+        failed_in or "", skip_compensated=not include_compensated, warn=cli.terminal.error
+    )
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
 
 
@@ -291,7 +329,10 @@ async def remove(
     *,
     force: Annotated[
         bool,
-        option("--force", "Also delete active jobs. Their handlers are interrupted and their results are discarded."),
+        option(
+            "--force",
+            "Also delete active jobs. Their handlers are interrupted and their results are discarded.",
+        ),
     ] = False,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -313,27 +354,39 @@ async def remove(
     _require_ids_or_filters(job_ids, flags, "remove")
     if not job_ids:
         filters.require_states(flags)
-    return await _run_action(cli, actions.remove(force=force), job_ids, flags, ask=not yes, dry_run=dry_run)
+    return await _run_action(
+        cli, actions.remove(force=force), job_ids, flags, ask=not yes, dry_run=dry_run
+    )
 
 
 def _require_ids_or_filters(job_ids: list[str] | None, flags: FilterFlags, verb: str) -> None:
     if job_ids and not filters.is_empty(flags):
         raise exits.UsageError("ID", "cannot be combined with filters")
     if not job_ids and filters.is_empty(flags):
-        raise exits.UsageError("", f"select the jobs to {verb} by ID or with a filter such as --queue")
+        raise exits.UsageError(
+            "", f"select the jobs to {verb} by ID or with a filter such as --queue"
+        )
     if not job_ids:
         filters.reject_empty_values(flags)
 
 
 async def _run_action(
-    cli: Cli, action: Action, job_ids: list[str] | None, flags: FilterFlags, *, ask: bool, dry_run: bool
+    cli: Cli,
+    action: Action,
+    job_ids: list[str] | None,
+    flags: FilterFlags,
+    *,
+    ask: bool,
+    dry_run: bool,
 ) -> int:
     from anvilmq_cli.jobs.actions import ActionRunner
 
     async with cli.admin() as admin:
         runner = ActionRunner(cli, admin, action)
         return await (
-            runner.by_id(job_ids, dry_run=dry_run) if job_ids else runner.by_filter(flags, ask=ask, dry_run=dry_run)
+            runner.by_id(job_ids, dry_run=dry_run)
+            if job_ids
+            else runner.by_filter(flags, ask=ask, dry_run=dry_run)
         )
 
 

@@ -26,9 +26,14 @@ async def get(cli: Cli, queue: QueueName, deduplication_id: DeduplicationId) -> 
         ("Job", response.job_id),
         ("Pending job", response.pending_job_id),
         ("Mode", proto_values.enum_label(DeduplicationMode, response.mode).replace("_", "-")),
-        ("Expires", time_text.relative(response.expires_at_ms, cli.now_ms()) or "when the job finishes"),
+        (
+            "Expires",
+            time_text.relative(response.expires_at_ms, cli.now_ms()) or "when the job finishes",
+        ),
     ]
-    cli.printer.one(response, View(columns=(), details=lambda _: details, name=lambda _: response.job_id))
+    cli.printer.one(
+        response, View(columns=(), details=lambda _: details, name=lambda _: response.job_id)
+    )
 
 
 async def release(
@@ -36,7 +41,9 @@ async def release(
     queue: QueueName,
     deduplication_id: DeduplicationId,
     *,
-    job_id: Annotated[str | None, option("--job-id ID", "Release the ID only if this job holds it.")] = None,
+    job_id: Annotated[
+        str | None, option("--job-id ID", "Release the ID only if this job holds it.")
+    ] = None,
 ) -> int:
     """Release a deduplication ID so that the next add creates a job.
 
@@ -47,13 +54,19 @@ async def release(
 
     if job_id == "":
         raise exits.UsageError("--job-id", "is empty; provide a job ID or omit the option")
-    request = ReleaseDeduplicationRequest(queue=queue, deduplication_id=deduplication_id, expected_job_id=job_id)
+    request = ReleaseDeduplicationRequest(
+        queue=queue, deduplication_id=deduplication_id, expected_job_id=job_id
+    )
     async with cli.admin() as admin:
         response = await admin.release_deduplication(request)
     if not cli.printer.format.is_table:
         cli.printer.message(response)
     if response.job_id:
-        cli.terminal.error(f"error: cannot release {deduplication_id}: it is held by job {response.job_id}")
+        cli.terminal.error(
+            f"error: cannot release {deduplication_id}: it is held by job {response.job_id}"
+        )
         return exits.CONFLICT
-    cli.terminal.note(f"released {deduplication_id}" if response.released else f"{deduplication_id} is not in use")
+    cli.terminal.note(
+        f"released {deduplication_id}" if response.released else f"{deduplication_id} is not in use"
+    )
     return exits.SUCCESS

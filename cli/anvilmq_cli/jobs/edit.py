@@ -19,17 +19,25 @@ class EditFlags(TypedDict):
     """The fields to change."""
 
     data: Annotated[
-        str | None, option("-d --data JSON|@FILE|-", "New payload. Use @FILE to read a file, or - for stdin.")
+        str | None,
+        option("-d --data JSON|@FILE|-", "New payload. Use @FILE to read a file, or - for stdin."),
     ]
     content_type: Annotated[
-        str | None, option("--content-type TYPE", "New MIME type. Defaults to JSON if you set --data.")
+        str | None,
+        option("--content-type TYPE", "New MIME type. Defaults to JSON if you set --data."),
     ]
     priority: Annotated[
-        int | None, option("--priority N", "New priority. Lower numbers run first.", min=0, max=2_097_151)
+        int | None,
+        option("--priority N", "New priority. Lower numbers run first.", min=0, max=2_097_151),
     ]
-    lifo: Annotated[bool, option("--lifo", "With --priority, run before the other jobs that have that priority.")]
+    lifo: Annotated[
+        bool,
+        option("--lifo", "With --priority, run before the other jobs that have that priority."),
+    ]
     delay: Annotated[str | None, option("--delay DURATION", "New delay, measured from now.")]
-    run_at: Annotated[str | None, option("--run-at TIME", "New start time, such as 2030-01-31T09:30:00Z.")]
+    run_at: Annotated[
+        str | None, option("--run-at TIME", "New start time, such as 2030-01-31T09:30:00Z.")
+    ]
 
 
 def edit(cli: Cli, job_id: JobId, **flags: Unpack[EditFlags]) -> Awaitable[None]:
@@ -44,11 +52,16 @@ def edit(cli: Cli, job_id: JobId, **flags: Unpack[EditFlags]) -> Awaitable[None]
     from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest
 
     if all(value is None or value is False for value in flags.values()):
-        raise exits.UsageError("", "set at least one of --data, --content-type, --priority, --delay and --run-at")
+        raise exits.UsageError(
+            "", "set at least one of --data, --content-type, --priority, --delay and --run-at"
+        )
     if flags["delay"] is not None and flags["run_at"] is not None:
         raise exits.UsageError("--run-at", "cannot be combined with --delay")
     request = UpdateJobRequest(
-        job_id=job_id, content_type=flags["content_type"], priority=flags["priority"], lifo=flags["lifo"]
+        job_id=job_id,
+        content_type=flags["content_type"],
+        priority=flags["priority"],
+        lifo=flags["lifo"],
     )
     if flags["data"] is not None:
         request.content_type = request.content_type or values.JSON_TYPE

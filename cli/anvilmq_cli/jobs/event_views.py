@@ -26,7 +26,9 @@ def print_gap(terminal: Terminal, printer: Printer, response: WatchEventsRespons
         _print_document(terminal, printer, response)
 
 
-def _print_document(terminal: Terminal, printer: Printer, message: Event | WatchEventsResponse) -> None:
+def _print_document(
+    terminal: Terminal, printer: Printer, message: Event | WatchEventsResponse
+) -> None:
     if printer.format is Format.YAML:
         terminal.out("---")
     printer.message(message)
@@ -42,7 +44,11 @@ def _line(event: Event, *, wide: bool) -> str:
         "due": time_text.iso(event.due_at_ms),
         "matched-by": proto_values.enum_label(types_pb2.MatchedBy, event.matched_by),
         "reason": reason if reason != kind else "",
-        **({"worker": event.worker_id, "flow": event.flow_id, "cursor": event.cursor} if wide else {}),
+        **(
+            {"worker": event.worker_id, "flow": event.flow_id, "cursor": event.cursor}
+            if wide
+            else {}
+        ),
         "error": proto_values.error_text(event.error),
         "progress": event.progress_json,
         "result": payload_text(event.result, event.result_content_type),

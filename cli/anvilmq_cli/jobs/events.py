@@ -28,14 +28,20 @@ async def events(
     cli: Cli,
     *,
     queue: Annotated[
-        list[str] | None, option("--queue QUEUE", "Only show events from this queue. Can be repeated.")
+        list[str] | None,
+        option("--queue QUEUE", "Only show events from this queue. Can be repeated."),
     ] = None,
     kind: Annotated[
         list[str] | None,
-        option("--kind KIND", "Only show these kinds of events, such as completed,failed. Can be repeated."),
+        option(
+            "--kind KIND",
+            "Only show these kinds of events, such as completed,failed. Can be repeated.",
+        ),
     ] = None,
     job_id: Annotated[str | None, option("--job ID", "Only show events for this job.")] = None,
-    flow_id: Annotated[str | None, option("--flow ID", "Only show events for the jobs in this flow.")] = None,
+    flow_id: Annotated[
+        str | None, option("--flow ID", "Only show events for the jobs in this flow.")
+    ] = None,
     schedule: Annotated[
         str | None, option("--schedule NAME", "Only show events for this schedule and its jobs.")
     ] = None,
@@ -64,12 +70,20 @@ async def events(
 
     if limit is not None and limit < 1:
         raise exits.UsageError("--limit", f"must be at least 1, got {limit}")
-    for flag, value in (("--job", job_id), ("--flow", flow_id), ("--schedule", schedule), ("--since", since)):
+    for flag, value in (
+        ("--job", job_id),
+        ("--flow", flow_id),
+        ("--schedule", schedule),
+        ("--since", since),
+    ):
         if value == "":
             raise exits.UsageError(flag, "is empty; provide a value or omit the option")
     request = WatchEventsRequest(
         queues=values.split_lists("--queue", queue),
-        kinds=[values.enum_name("--kind", EventKind, word) for word in values.split_lists("--kind", kind)],
+        kinds=[
+            values.enum_name("--kind", EventKind, word)
+            for word in values.split_lists("--kind", kind)
+        ],
         job_id=job_id,
         flow_id=flow_id,
         scheduler=schedule,
@@ -89,7 +103,9 @@ async def events(
             raise errors.WaitTimeout(f"timed out before reaching --limit {limit}") from None
 
 
-async def _print_events(cli: Cli, admin: Admin, request: WatchEventsRequest, limit: int | None) -> None:
+async def _print_events(
+    cli: Cli, admin: Admin, request: WatchEventsRequest, limit: int | None
+) -> None:
     from anvilmq.tooling import watching
     from anvilmq_cli.jobs import event_views
 

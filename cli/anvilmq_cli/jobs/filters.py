@@ -27,31 +27,53 @@ class FilterFlags(TypedDict):
         ),
     ]
     name: Annotated[str | None, option("--name NAME", "Match jobs with this name.")]
-    label: Annotated[list[str] | None, option("--label KEY=VALUE", "Match jobs with this label. Can be repeated.")]
+    label: Annotated[
+        list[str] | None,
+        option("--label KEY=VALUE", "Match jobs with this label. Can be repeated."),
+    ]
     group_id: Annotated[str | None, option("--group-id ID", "Match jobs in this group.")]
-    custom_id: Annotated[str | None, option("--custom-id ID", "Match the jobs with exactly this custom ID.")]
-    scheduler: Annotated[str | None, option("--scheduler NAME", "Match jobs created by this schedule.")]
-    since: Annotated[str | None, option("--since DURATION", "Match jobs newer than this age, such as 2h.")]
-    before: Annotated[str | None, option("--before DURATION", "Match jobs older than this age, such as 7d.")]
+    custom_id: Annotated[
+        str | None, option("--custom-id ID", "Match the jobs with exactly this custom ID.")
+    ]
+    scheduler: Annotated[
+        str | None, option("--scheduler NAME", "Match jobs created by this schedule.")
+    ]
+    since: Annotated[
+        str | None, option("--since DURATION", "Match jobs newer than this age, such as 2h.")
+    ]
+    before: Annotated[
+        str | None, option("--before DURATION", "Match jobs older than this age, such as 7d.")
+    ]
     finish_reason: Annotated[
         str | None,
-        option("--finish-reason REASON", "Match jobs that finished for this reason, such as attempts_exhausted."),
+        option(
+            "--finish-reason REASON",
+            "Match jobs that finished for this reason, such as attempts_exhausted.",
+        ),
     ]
     finished_after: Annotated[
         str | None,
         option(
-            "--finished-after TIME", "Match jobs that finished after this time, such as 2030-01-31T09:30Z or 2h (ago)."
+            "--finished-after TIME",
+            "Match jobs that finished after this time, such as 2030-01-31T09:30Z or 2h (ago).",
         ),
     ]
     finished_before: Annotated[
         str | None, option("--finished-before TIME", "Match jobs that finished before this time.")
     ]
-    error: Annotated[str | None, option("--error TEXT", "Match jobs whose last error contains this text.")]
-    error_group: Annotated[
-        str | None, option("--error-group PATTERN", "Match the jobs of one group from `job errors`.")
+    error: Annotated[
+        str | None, option("--error TEXT", "Match jobs whose last error contains this text.")
     ]
-    retrying: Annotated[bool | None, option("--retrying", "Match jobs that are waiting for a retry after an error.")]
-    worker: Annotated[str | None, option("--worker ID", "Match jobs whose last attempt ran on this worker.")]
+    error_group: Annotated[
+        str | None,
+        option("--error-group PATTERN", "Match the jobs of one group from `job errors`."),
+    ]
+    retrying: Annotated[
+        bool | None, option("--retrying", "Match jobs that are waiting for a retry after an error.")
+    ]
+    worker: Annotated[
+        str | None, option("--worker ID", "Match jobs whose last attempt ran on this worker.")
+    ]
 
 
 def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
@@ -75,7 +97,9 @@ def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
         labels=values.pairs("--label", flags["label"]),
         created_after_at_ms=ago_ms("--since", flags["since"]),
         created_before_at_ms=ago_ms("--before", flags["before"]),
-        finish_reason=values.enum_name("--finish-reason", types_pb2.FinishReason, reason) if reason else None,
+        finish_reason=values.enum_name("--finish-reason", types_pb2.FinishReason, reason)
+        if reason
+        else None,
         finished_after_at_ms=instant_ms("--finished-after", flags["finished_after"]),
         finished_before_at_ms=instant_ms("--finished-before", flags["finished_before"]),
         error=flags["error"],
@@ -95,7 +119,9 @@ def reject_empty_values(flags: FilterFlags) -> None:
     """Raise UsageError if a filter is an empty string, so that an unset shell variable cannot match every job."""
     for name in FilterFlags.__annotations__:
         if flags.get(name) == "":
-            raise UsageError(f"--{name.replace('_', '-')}", "is empty; provide a value or omit the option")
+            raise UsageError(
+                f"--{name.replace('_', '-')}", "is empty; provide a value or omit the option"
+            )
 
 
 def require_not_terminal(flags: FilterFlags) -> None:
@@ -121,7 +147,9 @@ def require_delayed(flags: FilterFlags) -> None:
 def require_states(flags: FilterFlags) -> None:
     """Raise UsageError if --state is missing."""
     if not _states(flags):
-        raise UsageError("--state", "is required when deleting by filter, for example --state failed")
+        raise UsageError(
+            "--state", "is required when deleting by filter, for example --state failed"
+        )
 
 
 def _states(flags: FilterFlags) -> list[str]:

@@ -33,8 +33,8 @@ class Line(NamedTuple):
 class Source:
     """A seekable file that holds JSON Lines or one JSON array.
 
-    An array that spans several lines is always split into its elements. A file that is a single line starting with `[`
-    could also be one payload, so it is split only if `prefer_array` is set.
+    An array that spans several lines is always split into its elements. A file that is a single
+    line starting with `[` could also be one payload, so it is split only if `prefer_array` is set.
     """
 
     def __init__(self, file: IO[bytes], name: str, *, prefer_array: bool) -> None:
@@ -52,7 +52,9 @@ class Source:
         self.count = sum(1 for _ in self.lines())
         first = next((line.text for line in self.lines()), b"")
         self.is_ambiguous = first.startswith(b"[") and self.count == 1 and not prefer_array
-        if first.startswith(b"[") and (prefer_array if self.count == 1 else not first.endswith(b"]")):
+        if first.startswith(b"[") and (
+            prefer_array if self.count == 1 else not first.endswith(b"]")
+        ):
             self._elements = self._read_array()
             self.count = len(self._elements)
 
@@ -76,7 +78,9 @@ class Source:
         data = self._file.read(parsing.MAX_BYTES + 1)
         if len(data) > parsing.MAX_BYTES:
             remedy = "convert it to JSON Lines with jq -c '.[]'"
-            raise UsageError("", f"a JSON array is limited to {parsing.MAX_BYTES >> 20} MiB; {remedy}")
+            raise UsageError(
+                "", f"a JSON array is limited to {parsing.MAX_BYTES >> 20} MiB; {remedy}"
+            )
         try:
             return msgspec.json.decode(data.removeprefix(BOM_UTF8), type=list[msgspec.Raw])
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
@@ -88,7 +92,9 @@ def open_source(path: str, terminal: Terminal, *, prefer_array: bool) -> Iterato
     """Open a file, or stdin if the path is "-". Stdin is first copied to a temporary file."""
     with contextlib.ExitStack() as stack:
         try:
-            file: IO[bytes] = terminal.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
+            file: IO[bytes] = (
+                terminal.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
+            )
             if path == "-":
                 pipe, file = file, stack.enter_context(tempfile.SpooledTemporaryFile(8 << 20))
                 shutil.copyfileobj(pipe, file)

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 def load(
     cli: Cli,
     queue: Annotated[str, argument("QUEUE", "Queue to add the jobs to.")],
-    file: Annotated[str, argument("FILE|-", "UTF-8 file containing JSON Lines or a JSON array. Use - for stdin.")],
+    file: Annotated[
+        str,
+        argument("FILE|-", "UTF-8 file containing JSON Lines or a JSON array. Use - for stdin."),
+    ],
     *,
     name: Annotated[
         str | None, option("--name NAME", "Treat each line as the payload of a job with this name.")
@@ -28,7 +31,8 @@ def load(
         bool, option("--array", "With --name, treat a one-line JSON array as a list of payloads.")
     ] = False,
     atomic: Annotated[
-        bool, option("--atomic", "Add all jobs in one transaction. Limited to 1000 jobs and 16 MiB.")
+        bool,
+        option("--atomic", "Add all jobs in one transaction. Limited to 1000 jobs and 16 MiB."),
     ] = False,
     rejected: Annotated[
         Path | None,
@@ -65,17 +69,27 @@ def load(
     # Read stdin before the event loop starts, because the loop would defer Ctrl-C.
     with open_source(file, cli.terminal, prefer_array=array or name is None) as source:
         if source.is_ambiguous:
-            cli.terminal.note("treating the array as one payload; use --array to add one job per element")
-        return asyncio.run(_load(cli, source, queue, name, rejected or Path(f"{source.name}.rejected"), atomic=atomic))
+            cli.terminal.note(
+                "treating the array as one payload; use --array to add one job per element"
+            )
+        return asyncio.run(
+            _load(
+                cli, source, queue, name, rejected or Path(f"{source.name}.rejected"), atomic=atomic
+            )
+        )
 
 
-async def _load(cli: Cli, source: Source, queue: str, name: str | None, rejected_path: Path, *, atomic: bool) -> int:
+async def _load(
+    cli: Cli, source: Source, queue: str, name: str | None, rejected_path: Path, *, atomic: bool
+) -> int:
     from anvilmq_cli.jobs.loading import Loader, RejectedLines
 
     with closing(RejectedLines(rejected_path, cli)) as rejected:
         async with cli.admin() as admin:
             loader = Loader(cli, admin, queue, name, rejected)
-            await (_load_atomically(loader, source) if atomic else _load_batches(cli, loader, source))
+            await (
+                _load_atomically(loader, source) if atomic else _load_batches(cli, loader, source)
+            )
         if not atomic:
             rejected.remove_stale()
     _print(cli, loader, source, rejected)
@@ -102,7 +116,11 @@ async def _load_atomically(loader: Loader, source: Source) -> None:
     try:
         await loader.send_atomically(source)
     except AtomicLoadError as fault:
-        code = exits.for_error(fault.error) if isinstance(fault.error, errors.CallError) else exits.USAGE
+        code = (
+            exits.for_error(fault.error)
+            if isinstance(fault.error, errors.CallError)
+            else exits.USAGE
+        )
         raise exits.CommandExit(code, f"error: {fault}") from fault
 
 
@@ -113,5 +131,10 @@ def _print(cli: Cli, loader: Loader, source: Source, rejected: RejectedLines) ->
         hint = f"; see {rejected.path}" if totals.rejected else ""
         cli.terminal.out(f"{source.count} lines: {totals.text()}{hint}")
     elif cli.printer.format is not Format.NAME:
-        counts = {"lines": source.count, "added": totals.added, "existing": totals.existing, "refused": totals.rejected}
+        counts = {
+            "lines": source.count,
+            "added": totals.added,
+            "existing": totals.existing,
+            "refused": totals.rejected,
+        }
         cli.printer.value(counts)

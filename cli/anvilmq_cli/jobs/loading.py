@@ -1,6 +1,7 @@
 """Adds jobs from a file in sequential batches, which preserves their order.
 
-Each line's idempotency key is derived from the file's hash and the line number, so a second run adds no duplicates.
+Each line's idempotency key is derived from the file's hash and the line number, so a second run
+adds no duplicates.
 """
 
 from __future__ import annotations
@@ -55,7 +56,11 @@ class Totals(msgspec.Struct):
 
     def text(self) -> str:
         """Format the nonzero counts."""
-        parts = [f"{self.added} added", f"{self.existing} already existed", f"{self.rejected} rejected"]
+        parts = [
+            f"{self.added} added",
+            f"{self.existing} already existed",
+            f"{self.rejected} rejected",
+        ]
         return ", ".join(part for part in parts if not part.startswith("0 ")) or "nothing added"
 
 
@@ -79,7 +84,11 @@ class RejectedLines:
                     f"error: cannot write {self.path}: {cause.strerror}; choose another file with --rejected",
                 ) from cause
         details = _error_details(error)
-        record = {"line": line.number, **details, "input": line.text.decode(errors="backslashreplace")}
+        record = {
+            "line": line.number,
+            **details,
+            "input": line.text.decode(errors="backslashreplace"),
+        }
         self._file.write(f"{json.dumps(record, ensure_ascii=False)}\n")
         self._count += 1
         if self._count <= _MAX_PRINTED_ERRORS:
@@ -101,14 +110,17 @@ class RejectedLines:
 class Loader:
     """Sends the lines of an input file to the broker."""
 
-    def __init__(self, cli: Cli, admin: Admin, queue: str, name: str | None, rejected: RejectedLines) -> None:
+    def __init__(
+        self, cli: Cli, admin: Admin, queue: str, name: str | None, rejected: RejectedLines
+    ) -> None:
         self._cli = cli
         self._admin = admin
         self._queue = queue
         self._name = name
         self._rejected = rejected
         self._retrier = Retrier(cli.clock, cli.terminal.note)
-        # With a producer ID, the broker replays its original response to a retried batch, so the totals stay correct.
+        # With a producer ID, the broker replays its original response to a retried batch, so the
+        # totals stay correct.
         self._producer_id = secrets.token_hex(8)
         self._seq = 0
         self.totals = Totals()
@@ -141,7 +153,9 @@ class Loader:
         except job_specs.LineError as problem:
             raise AtomicLoadError(line, problem) from problem
 
-    def _batches(self, source: Source) -> Iterator[tuple[list[Item], list[tuple[Line, job_specs.LineError]]]]:
+    def _batches(
+        self, source: Source
+    ) -> Iterator[tuple[list[Item], list[tuple[Line, job_specs.LineError]]]]:
         """Yield each batch of parsed jobs together with the lines that failed to parse."""
         batch: list[Item] = []
         invalid: list[tuple[Line, job_specs.LineError]] = []
@@ -183,7 +197,9 @@ class Loader:
 
     def _request(self, specs: list[JobSpec], atomic: jobs.Atomicity) -> jobs.AddJobBulkRequest:
         self._seq += 1
-        return jobs.AddJobBulkRequest(jobs=specs, atomic=atomic, producer_id=self._producer_id, seq=self._seq)
+        return jobs.AddJobBulkRequest(
+            jobs=specs, atomic=atomic, producer_id=self._producer_id, seq=self._seq
+        )
 
     def _count(
         self, batch: list[Item], response: jobs.AddJobBulkResponse
@@ -230,7 +246,11 @@ def _describe(line: Line, details: dict[str, str]) -> str:
     """Format an error, spelling the field in snake_case or camelCase to match the line."""
     field = re.sub(r"^jobs\[\d+\]\.", "", details["field"])
     message = details["message"].removeprefix(f"{details['field']}: ").removeprefix(f"{field}: ")
-    field = re.sub(r"\w+", lambda name: name[0] if f'"{name[0]}"'.encode() in line.text else camel_case(name[0]), field)
+    field = re.sub(
+        r"\w+",
+        lambda name: name[0] if f'"{name[0]}"'.encode() in line.text else camel_case(name[0]),
+        field,
+    )
     return f"line {line.number}: {field}{': ' if field else ''}{message} ({details['reason']})"
 
 

@@ -23,8 +23,12 @@ async def list_receipts(
     cli: Cli,
     queue: QueueName,
     *,
-    name: Annotated[str | None, option("--name NAME", "Only list receipts for jobs with this name.")] = None,
-    prefix: Annotated[str | None, option("--prefix TEXT", "Only list keys that start with this text.")] = None,
+    name: Annotated[
+        str | None, option("--name NAME", "Only list receipts for jobs with this name.")
+    ] = None,
+    prefix: Annotated[
+        str | None, option("--prefix TEXT", "Only list keys that start with this text.")
+    ] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
     """List a queue's receipts, sorted by job name and key."""
@@ -33,7 +37,9 @@ async def list_receipts(
     request = ListReceiptsRequest(queue=queue, name=name or "", key_prefix=prefix or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(_view(cli.now_ms()))
-        await paging.print_pages(listing, flags, admin.list_receipts, request, lambda page: page.receipts)
+        await paging.print_pages(
+            listing, flags, admin.list_receipts, request, lambda page: page.receipts
+        )
 
 
 async def get_receipt(cli: Cli, queue: QueueName, name: Name, key: Key) -> None:
@@ -41,7 +47,9 @@ async def get_receipt(cli: Cli, queue: QueueName, name: Name, key: Key) -> None:
     from anvilmq_proto.v1.receipt_service_pb2 import GetReceiptRequest
 
     async with cli.admin() as admin:
-        response = await admin.get_receipt(GetReceiptRequest(queue=queue, name=name, idempotency_key=key))
+        response = await admin.get_receipt(
+            GetReceiptRequest(queue=queue, name=name, idempotency_key=key)
+        )
     cli.printer.one(response.receipt, _view(cli.now_ms()))
 
 
@@ -51,7 +59,9 @@ async def release(
     name: Name,
     key: Key,
     *,
-    job_id: Annotated[str, option("--job-id ID", "ID of the job that is expected to hold the key.")],
+    job_id: Annotated[
+        str, option("--job-id ID", "ID of the job that is expected to hold the key.")
+    ],
 ) -> int:
     """Release a key if a specific job holds it.
 
@@ -59,7 +69,9 @@ async def release(
     """
     from anvilmq_proto.v1.receipt_service_pb2 import ReleaseReceiptRequest
 
-    request = ReleaseReceiptRequest(queue=queue, name=name, idempotency_key=key, expected_job_id=job_id)
+    request = ReleaseReceiptRequest(
+        queue=queue, name=name, idempotency_key=key, expected_job_id=job_id
+    )
     async with cli.admin() as admin:
         response = await admin.release_receipt(request)
     if not cli.printer.format.is_table:
@@ -82,7 +94,9 @@ async def remove(cli: Cli, queue: QueueName, name: Name, key: Key) -> None:
     from anvilmq_proto.v1.receipt_service_pb2 import DeleteReceiptRequest
 
     async with cli.admin() as admin:
-        response = await admin.delete_receipt(DeleteReceiptRequest(queue=queue, name=name, idempotency_key=key))
+        response = await admin.delete_receipt(
+            DeleteReceiptRequest(queue=queue, name=name, idempotency_key=key)
+        )
     if not cli.printer.format.is_table:
         cli.printer.message(response)
     elif response.deleted:
@@ -120,7 +134,10 @@ def _view(now_ms: int) -> View[Receipt]:
             ("Job state", state(receipt)),
             ("Mode", mode(receipt)),
             ("Created", time_text.relative(receipt.created_at_ms, now_ms)),
-            ("Expires", time_text.relative(receipt.expires_at_ms, now_ms) or "not until the job finishes"),
+            (
+                "Expires",
+                time_text.relative(receipt.expires_at_ms, now_ms) or "not until the job finishes",
+            ),
             ("Digest", receipt.digest),
         ],
         name=lambda receipt: receipt.idempotency_key,

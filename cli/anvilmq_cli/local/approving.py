@@ -21,10 +21,13 @@ class Approver:
     """Decides each approval once it is due.
 
     Raises:
-        UsageError: A pattern matches no approval, or an approval matches no pattern and stdin is not a terminal.
+        UsageError: A pattern matches no approval, or an approval matches no pattern and stdin is
+            not a terminal.
     """
 
-    def __init__(self, terminal: Terminal, steps: Sequence[Step], approved: list[str], rejected: list[str]) -> None:
+    def __init__(
+        self, terminal: Terminal, steps: Sequence[Step], approved: list[str], rejected: list[str]
+    ) -> None:
         self._terminal = terminal
         self._approved = approved
         self._rejected = rejected
@@ -32,11 +35,15 @@ class Approver:
         for flag, patterns in (("--approve", approved), ("--reject", rejected)):
             for pattern in patterns:
                 if not any(stubs.may_match(pattern, step) for step in self._steps):
-                    raise UsageError(flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}")
+                    raise UsageError(
+                        flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}"
+                    )
         for step in self._steps:
             # An approval that no option decides needs a prompt, so fail now without a terminal.
             # An option can match the step's path, or `item_path`, which also has loop indexes.
-            is_decided = any(self._decision_for(path) is not None for path in (step.path, step.item_path))
+            is_decided = any(
+                self._decision_for(path) is not None for path in (step.path, step.item_path)
+            )
             if not is_decided and not terminal.stdin.isatty():
                 remedy = f"add --approve {step.path} or --reject {step.path}"
                 raise step.resource.error(
@@ -63,7 +70,8 @@ class Approver:
                 if is_approved is None:
                     is_approved = await self._ask(approval.step)
                 request = DecideApprovalRequest(job_id=approval.job_id)
-                # Setting either field selects the verdict. An empty string means its default result or reason.
+                # Setting either field selects the verdict. An empty string means its default result
+                # or reason.
                 if is_approved:
                     request.approve_json = ""
                 else:
@@ -71,7 +79,9 @@ class Approver:
                 try:
                     await admin.decide_approval(request)
                 except errors.CallError as error:
-                    self._terminal.note(f"step {approval.step} is no longer waiting: {error.message}")
+                    self._terminal.note(
+                        f"step {approval.step} is no longer waiting: {error.message}"
+                    )
 
     async def _ask(self, step: str) -> bool:
         """Prompt for a decision without blocking the steps that are running."""

@@ -16,20 +16,31 @@ async def dev(
     cli: Cli,
     *,
     data: Annotated[
-        str | None, option("--data DIR", "Directory to store jobs in. By default, jobs are deleted on exit.")
+        str | None,
+        option("--data DIR", "Directory to store jobs in. By default, jobs are deleted on exit."),
     ] = None,
     app: Annotated[
-        str | None, option("--app MODULE:APP", "Also run a worker for this app, such as shop.jobs:app.")
+        str | None,
+        option("--app MODULE:APP", "Also run a worker for this app, such as shop.jobs:app."),
     ] = None,
     reload: Annotated[
-        bool, option("--reload", "Restart the worker when a Python file under the current directory changes.")
+        bool,
+        option(
+            "--reload", "Restart the worker when a Python file under the current directory changes."
+        ),
     ] = False,
     port: Annotated[
-        int, option("--port N", "gRPC port to listen on. Use 0 to pick a free port.", min=0, max=65_535)
+        int,
+        option("--port N", "gRPC port to listen on. Use 0 to pick a free port.", min=0, max=65_535),
     ] = 50_051,
     http_port: Annotated[
         int,
-        option("--http-port N", "Port for metrics and health checks. Use 0 to pick a free port.", min=0, max=65_535),
+        option(
+            "--http-port N",
+            "Port for metrics and health checks. Use 0 to pick a free port.",
+            min=0,
+            max=65_535,
+        ),
     ] = 0,
     dashboard_port: Annotated[
         int | None,
@@ -40,12 +51,19 @@ async def dev(
             max=65_535,
         ),
     ] = None,
-    no_dashboard: Annotated[bool, option("--no-dashboard", "Do not serve the web dashboard.")] = False,
+    no_dashboard: Annotated[
+        bool, option("--no-dashboard", "Do not serve the web dashboard.")
+    ] = False,
     file: Annotated[
         list[str] | None,
-        option("-f --file PATH|-", "Apply a manifest file or directory, and run its pods here. Can be repeated."),
+        option(
+            "-f --file PATH|-",
+            "Apply a manifest file or directory, and run its pods here. Can be repeated.",
+        ),
     ] = None,
-    schedules: Annotated[bool, option("--schedules", "Let the schedules in the manifests fire.")] = False,
+    schedules: Annotated[
+        bool, option("--schedules", "Let the schedules in the manifests fire.")
+    ] = False,
     **flags: Unpack[LocalFlags],
 ) -> int:
     """Run a local broker for development.
@@ -61,20 +79,28 @@ async def dev(
         raise exits.UsageError("--reload", "requires --app, such as --app shop.jobs:app")
     for name, value in {"schedules": schedules, **flags}.items():
         if value and not file:
-            raise exits.UsageError(f"--{name.replace('_', '-')}", "requires --file, such as --file import.yaml")
+            raise exits.UsageError(
+                f"--{name.replace('_', '-')}", "requires --file, such as --file import.yaml"
+            )
     broker_packages = ["structlog", "croniter"]
     if reload:
         broker_packages.append("watchfiles")
     if not all(importlib.util.find_spec(package) for package in broker_packages):
         from anvilmq_common.install import install_command
 
-        raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('broker')}")
+        raise exits.CommandExit(
+            exits.FAILED, f"error: the broker is not installed; run: {install_command('broker')}"
+        )
     from anvilmq_cli.local.dev_processes import DevBroker
 
     manifests = None
     if file:
         from anvilmq_cli.local.dev_manifests import DevManifests
 
-        manifests = DevManifests(cli, file, flags, has_app=app is not None, fires_schedules=schedules)
+        manifests = DevManifests(
+            cli, file, flags, has_app=app is not None, fires_schedules=schedules
+        )
     broker = DevBroker(cli, data=data, app=app, reload=reload, port=port, http_port=http_port)
-    return await broker.run(dashboard=not no_dashboard, dashboard_port=dashboard_port, manifests=manifests)
+    return await broker.run(
+        dashboard=not no_dashboard, dashboard_port=dashboard_port, manifests=manifests
+    )

@@ -51,10 +51,13 @@ class _State(msgspec.Struct):
 class DevManifests:
     """The checked input of `anvilmq dev -f`. Creating it raises UsageError."""
 
-    def __init__(self, cli: Cli, paths: list[str], flags: LocalFlags, *, has_app: bool, fires_schedules: bool) -> None:
+    def __init__(
+        self, cli: Cli, paths: list[str], flags: LocalFlags, *, has_app: bool, fires_schedules: bool
+    ) -> None:
         """Read the manifests and plan how to run all of their steps. Call this before the broker starts.
 
-        `has_app` is whether --app runs the user's own worker, and `fires_schedules` is whether --schedules is set.
+        `has_app` is whether --app runs the user's own worker, and `fires_schedules` is whether
+        --schedules is set.
         """
         self._cli = cli
         self._fires_schedules = fires_schedules
@@ -62,19 +65,26 @@ class DevManifests:
             bundle = plans.read(paths, cli.terminal)
             all_steps = steps.list_all(bundle)
             self._plan = plans.build(bundle, all_steps, flags)
-        # Worker steps have no pod or HTTP request, so the user's own worker runs them unless --stub fakes their results.
+        # Worker steps have no pod or HTTP request, so the user's own worker runs them unless --stub
+        # fakes their results.
         self._stubbed_worker_steps = [
             step for step in self._plan.worker_steps if self._plan.stubs.matches_all_jobs(step)
         ]
         if has_app and self._stubbed_worker_steps:
             path = self._stubbed_worker_steps[0].path
-            problem = f"step {path} is run by a worker, so the app could take its job instead of the stub"
-            raise exits.UsageError("--stub", f"{problem}; stub only pods and requests, or remove --app")
+            problem = (
+                f"step {path} is run by a worker, so the app could take its job instead of the stub"
+            )
+            raise exits.UsageError(
+                "--stub", f"{problem}; stub only pods and requests, or remove --app"
+            )
         self._has_app = has_app
         self._before_broker_start_ms = cli.now_ms()
 
     @contextlib.asynccontextmanager
-    async def running(self, address: str, directory: Path, *, is_persistent: bool) -> AsyncIterator[None]:
+    async def running(
+        self, address: str, directory: Path, *, is_persistent: bool
+    ) -> AsyncIterator[None]:
         """Apply the manifests to the broker at `address`, and run their jobs during the block.
 
         `directory` is the broker's data directory, and `is_persistent` says whether it outlives the command. Raises
@@ -93,7 +103,9 @@ class DevManifests:
             with plans.as_usage_error():
                 await self._apply(admin, state, state_path)
             app = await stack.enter_async_context(Anvil(address))
-            runner = Runner(app, plan.bundle, plan.stubs, cli.clock, StepPrinter(cli.terminal, plan), node)
+            runner = Runner(
+                app, plan.bundle, plan.stubs, cli.clock, StepPrinter(cli.terminal, plan), node
+            )
             # The runner is a worker that takes the jobs of pods, HTTP requests and stubbed steps.
             handlers = routing.runner_jobs(plan.handlers, self._stubbed_worker_steps, app=None)
             await stack.enter_async_context(session.serving(app, runner, handlers))
@@ -106,9 +118,10 @@ class DevManifests:
     async def _apply(self, admin: Admin, state: _State, state_path: Path) -> None:
         """Store the manifests' definitions in the broker, and start the FlowRuns that have not been started before.
 
-        `state` records what earlier starts applied, so that schedulers that have left the manifests are deleted.
-        The others are suspended unless --schedules is set. A stored scheduler may have fired as soon as the broker
-        started, so those runs are cancelled if it is deleted or suspended.
+        `state` records what earlier starts applied, so that schedulers that have left the manifests
+        are deleted. The others are suspended unless --schedules is set. A stored scheduler may have
+        fired as soon as the broker started, so those runs are cancelled if it is deleted or
+        suspended.
         """
         bundle = self._plan.bundle
         await applying.apply_definitions(admin, bundle)
@@ -159,13 +172,25 @@ class DevManifests:
         """Print the manifests' warnings, and point out suspended schedules and queues that have no worker."""
         plan = self._plan
         terminal = self._cli.terminal
-        plans.print_warnings(plan, [*plan.bundle.of(JOB_SCHEDULER), *(step.resource for step in plan.steps)], terminal)
+        plans.print_warnings(
+            plan,
+            [*plan.bundle.of(JOB_SCHEDULER), *(step.resource for step in plan.steps)],
+            terminal,
+        )
         if plan.bundle.of(JOB_SCHEDULER) and not self._fires_schedules:
-            terminal.note("schedules are suspended; start one with `anvilmq schedule run NAME`, or add --schedules")
-        targets = [step.target for step in plan.worker_steps if step.target and step not in self._stubbed_worker_steps]
+            terminal.note(
+                "schedules are suspended; start one with `anvilmq schedule run NAME`, or add --schedules"
+            )
+        targets = [
+            step.target
+            for step in plan.worker_steps
+            if step.target and step not in self._stubbed_worker_steps
+        ]
         queues = {queue for queue, _ in targets}
         if queues and not self._has_app:
-            terminal.error(f"warning: these queues need a worker of your own, or --app: {', '.join(sorted(queues))}")
+            terminal.error(
+                f"warning: these queues need a worker of your own, or --app: {', '.join(sorted(queues))}"
+            )
 
 
 def _load(path: Path) -> _State:

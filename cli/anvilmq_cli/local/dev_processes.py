@@ -44,7 +44,16 @@ class DevBroker:
         http_port: Metrics port, or 0 for a free one.
     """
 
-    def __init__(self, cli: Cli, *, data: str | None, app: str | None, reload: bool, port: int, http_port: int) -> None:
+    def __init__(
+        self,
+        cli: Cli,
+        *,
+        data: str | None,
+        app: str | None,
+        reload: bool,
+        port: int,
+        http_port: int,
+    ) -> None:
         self._cli = cli
         self._data = data
         self._app = app
@@ -54,7 +63,9 @@ class DevBroker:
         self._signalled = asyncio.Event()
         self._forced = asyncio.Event()
 
-    async def run(self, *, dashboard: bool, dashboard_port: int | None, manifests: DevManifests | None) -> int:
+    async def run(
+        self, *, dashboard: bool, dashboard_port: int | None, manifests: DevManifests | None
+    ) -> int:
         """Run until stopped. Return 0 after a signal, or a failure code if a process exited unexpectedly."""
         with self._signal_handlers(), self._data_directory() as directory:
             broker = await self._start_broker(directory)
@@ -71,10 +82,14 @@ class DevBroker:
                         await stack.enter_async_context(running)
                     dashboard_url = ""
                     if dashboard:
-                        serving = serve_if_possible(self._address, self._cli.terminal.note, dashboard_port)
+                        serving = serve_if_possible(
+                            self._address, self._cli.terminal.note, dashboard_port
+                        )
                         dashboard_url = await stack.enter_async_context(serving)
                     self._print(directory, dashboard_url)
-                    return await (self._serve_with_reload(broker) if self._reload else self._serve(broker))
+                    return await (
+                        self._serve_with_reload(broker) if self._reload else self._serve(broker)
+                    )
             finally:
                 await self._stop(broker)
 
@@ -100,7 +115,9 @@ class DevBroker:
                 try:
                     await self._finishes_first(sources.wait(), broker, worker)
                     if worker.returncode is not None:
-                        self._cli.terminal.note(f"the worker exited with code {worker.returncode}; waiting for changes")
+                        self._cli.terminal.note(
+                            f"the worker exited with code {worker.returncode}; waiting for changes"
+                        )
                     if await self._finishes_first(sources.wait(), broker):
                         self._cli.terminal.note("a source file changed; restarting the worker")
                 finally:
@@ -143,10 +160,14 @@ class DevBroker:
             "--gateways": "1",
             "--log-level": "error",
         }
-        return await _start("anvilmq_broker.app", *(part for flag in flags.items() for part in flag))
+        return await _start(
+            "anvilmq_broker.app", *(part for flag in flags.items() for part in flag)
+        )
 
     async def _start_worker(self, *flags: str) -> Process:
-        return await _start("anvilmq.cli", "worker", "run", str(self._app), "--url", self._address, *flags)
+        return await _start(
+            "anvilmq.cli", "worker", "run", str(self._app), "--url", self._address, *flags
+        )
 
     @property
     def _address(self) -> str:
@@ -165,7 +186,9 @@ class DevBroker:
                         raise
                 await self._cli.clock.sleep(_POLL_INTERVAL_S)
 
-    async def _finishes_first(self, awaited: Coroutine[Any, Any, object], *processes: Process) -> bool:
+    async def _finishes_first(
+        self, awaited: Coroutine[Any, Any, object], *processes: Process
+    ) -> bool:
         """Return True if the coroutine finishes before a process exits or a signal arrives."""
         task = asyncio.ensure_future(awaited)
         others = [asyncio.ensure_future(process.wait()) for process in processes]
@@ -192,7 +215,9 @@ class DevBroker:
     def _exit_code(self, name: str, process: Process) -> int:
         if self._signalled.is_set() or process.returncode is None:
             return exits.SUCCESS
-        self._cli.terminal.error(f"error: {name} exited unexpectedly with code {process.returncode}")
+        self._cli.terminal.error(
+            f"error: {name} exited unexpectedly with code {process.returncode}"
+        )
         # A usage error in the child means that one of this command's options was invalid.
         return exits.USAGE if process.returncode == exits.USAGE else exits.FAILED
 
@@ -202,7 +227,9 @@ class DevBroker:
         forced = asyncio.ensure_future(self._forced.wait())
         try:
             _signal(process, signal.SIGTERM)
-            await asyncio.wait([exited, forced], timeout=STOP_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(
+                [exited, forced], timeout=STOP_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED
+            )
             if not exited.done() and forced.done():
                 _signal(process, signal.SIGTERM)
                 await asyncio.wait([exited], timeout=STOP_TIMEOUT_S)
@@ -214,7 +241,8 @@ class DevBroker:
 
 
 async def _start(module: str, *arguments: str) -> Process:
-    # A new session keeps Ctrl-C from reaching the child, so this process controls the shutdown order.
+    # A new session keeps Ctrl-C from reaching the child, so this process controls the shutdown
+    # order.
     return await asyncio.create_subprocess_exec(
         sys.executable, "-m", module, *arguments, stdin=DEVNULL, start_new_session=True
     )

@@ -16,19 +16,28 @@ class LocalFlags(TypedDict):
             "Can be repeated.",
         ),
     ]
-    fail: Annotated[list[str] | None, option("--fail STEP", "Let a step fail instead of running. Can be repeated.")]
+    fail: Annotated[
+        list[str] | None,
+        option("--fail STEP", "Let a step fail instead of running. Can be repeated."),
+    ]
     no_retry: Annotated[bool, option("--no-retry", "Give each step one attempt.")]
     image: Annotated[
         list[str] | None,
-        option("--image OLD=NEW", "Use another image. If OLD has no tag, it matches every tag. Can be repeated."),
+        option(
+            "--image OLD=NEW",
+            "Use another image. If OLD has no tag, it matches every tag. Can be repeated.",
+        ),
     ]
     volume: Annotated[
         list[str] | None,
         option(
-            "--volume NAME=DIR", "Use a directory for the claim or host path in the pod's volume NAME. Can be repeated."
+            "--volume NAME=DIR",
+            "Use a directory for the claim or host path in the pod's volume NAME. Can be repeated.",
         ),
     ]
-    network: Annotated[str | None, option("--network NAME", "Attach the containers to this network of the engine.")]
+    network: Annotated[
+        str | None, option("--network NAME", "Attach the containers to this network of the engine.")
+    ]
     engine: Annotated[
         str | None,
         option(
@@ -36,4 +45,6 @@ class LocalFlags(TypedDict):
             "Address of the container engine. Defaults to the local engine that `docker` uses, or else to Podman.",
         ),
     ]
-    show_pods: Annotated[bool, option("--show-pods", "Print each pod before it runs, without the values of Secrets.")]
+    show_pods: Annotated[
+        bool, option("--show-pods", "Print each pod before it runs, without the values of Secrets.")
+    ]

@@ -29,9 +29,11 @@ class Plan(NamedTuple):
     """The steps that a local command can run, with their stubs and settings.
 
     Attributes:
-        steps: The steps that can run. A step's `target` is the queue and name of its job, if it has one.
+        steps: The steps that can run. A step's `target` is the queue and name of its job, if it has
+            one.
         handlers: The pods and HTTP requests that the manifests define, by target.
-        real: The handlers of those steps that are not replaced by a stub (a fixed result) in all of their jobs.
+        real: The handlers of those steps that are not replaced by a stub (a fixed result) in all of
+            their jobs.
     """
 
     bundle: Bundle
@@ -71,8 +73,11 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
         for name in names:
             data = files.read(flag="", path=name, terminal=terminal)
             bundle.add(data, files.display_name(name))
-            # kubectl reads an unquoted y or n as a boolean, so the cluster would see another value than a local run.
-            documents.warn_of_booleans(yaml_loader.lines_with_booleans(data), files.display_name(name), terminal)
+            # kubectl reads an unquoted y or n as a boolean, so the cluster would see another value
+            # than a local run.
+            documents.warn_of_booleans(
+                yaml_loader.lines_with_booleans(data), files.display_name(name), terminal
+            )
     if bundle.skipped:
         kinds = ", ".join(f"{count} {kind}" for kind, count in bundle.skipped.items())
         terminal.note(f"skipped the resources that a local run does not use: {kinds}")
@@ -89,18 +94,31 @@ def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
             job["maxAttempts"] = 1
     handlers = steps.handlers(bundle)
     stubs = _stubs(flags, runnable)
-    # `used` has the handlers of the runnable steps, and `real` has those that stubs do not fully replace.
+    # `used` has the handlers of the runnable steps, and `real` has those that stubs do not fully
+    # replace.
     used = {step.target: handlers[step.target] for step in runnable if step.target in handlers}
     real = {
-        step.target: used[step.target] for step in runnable if step.target in used and not stubs.matches_all_jobs(step)
+        step.target: used[step.target]
+        for step in runnable
+        if step.target in used and not stubs.matches_all_jobs(step)
     }
     volumes = _volumes(flags, used.values())
-    # Even a stubbed pod must render to a manifest. A real handler also needs its Secrets and volumes on this machine.
+    # Even a stubbed pod must render to a manifest. A real handler also needs its Secrets and
+    # volumes on this machine.
     for defined in used.values():
         preflight.check_renders(defined)
     for defined in real.values():
         preflight.check_runs(defined, bundle, volumes)
-    plan = Plan(bundle, runnable, handlers, list(real.values()), stubs, _images(flags, used.values()), volumes, flags)
+    plan = Plan(
+        bundle,
+        runnable,
+        handlers,
+        list(real.values()),
+        stubs,
+        _images(flags, used.values()),
+        volumes,
+        flags,
+    )
     if plan.needs_engine:
         require_package("docker")
     if any(defined.handler.http is not None for defined in plan.real):
@@ -111,13 +129,19 @@ def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
 def require_package(name: str) -> None:
     """Raise CommandExit with the command that installs the `local` extra if this package is missing."""
     if importlib.util.find_spec(name) is None:
-        raise exits.CommandExit(exits.FAILED, f"error: {name} is not installed; run: {install_command('local')}")
+        raise exits.CommandExit(
+            exits.FAILED, f"error: {name} is not installed; run: {install_command('local')}"
+        )
 
 
 def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal) -> None:
     """Print the likely mistakes in these templates and schedulers, and the pod fields that a local run ignores."""
     checks = {FLOW_TEMPLATE: pitfalls.of_template, JOB_SCHEDULER: pitfalls.of_scheduler}
-    distinct = {(resource.kind, resource.name): resource for resource in resources if resource.kind in checks}
+    distinct = {
+        (resource.kind, resource.name): resource
+        for resource in resources
+        if resource.kind in checks
+    }
     for resource in distinct.values():
         for warning in checks[resource.kind](resource.spec):
             with_file_and_name = resource.error(f"spec.{warning}")
@@ -126,7 +150,9 @@ def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal
     if ignored:
         terminal.note(f"ignoring the fields that only a cluster applies: {', '.join(ignored)}")
     if {"serviceAccountName", "serviceAccount"} & set(ignored):
-        terminal.error("warning: a local pod has no service account token, so it cannot call Kubernetes or a cloud")
+        terminal.error(
+            "warning: a local pod has no service account token, so it cannot call Kubernetes or a cloud"
+        )
 
 
 def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
@@ -137,9 +163,14 @@ def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
             result = msgspec.json.decode(text)
         except (msgspec.DecodeError, RecursionError):
             remedy = f"""write null, a number, or a value such as '{pattern}="text"'"""
-            raise exits.UsageError("--stub", f"the result of {pattern} is not JSON; {remedy}") from None
+            raise exits.UsageError(
+                "--stub", f"the result of {pattern} is not JSON; {remedy}"
+            ) from None
         listed.append(("--stub", Stub(pattern, result=result)))
-    listed += [("--fail", Stub(pattern, error="failed because of --fail")) for pattern in flags["fail"] or ()]
+    listed += [
+        ("--fail", Stub(pattern, error="failed because of --fail"))
+        for pattern in flags["fail"] or ()
+    ]
     stubs = Stubs()
     for flag, stub in listed:
         try:
@@ -152,21 +183,31 @@ def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
 def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, Path]:
     """Return the absolute directory for each --volume NAME=DIR.
 
-    Raises UsageError unless the directory exists, and a pod has a claim or a host path with that volume name.
+    Raises UsageError unless the directory exists, and a pod has a claim or a host path with that
+    volume name.
     """
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
     in_pods = [volume for pod in pods for volume in pod["spec"].get("volumes", ())]
-    known = sorted({volume["name"] for volume in in_pods if volume.keys() & {"persistentVolumeClaim", "hostPath"}})
+    known = sorted(
+        {
+            volume["name"]
+            for volume in in_pods
+            if volume.keys() & {"persistentVolumeClaim", "hostPath"}
+        }
+    )
     volumes = {}
     for name, directory in values.pairs("--volume", flags["volume"]).items():
         if name not in known:
             choices = f"use one of {', '.join(known)}" if known else "remove the option"
             raise exits.UsageError(
-                "--volume", f"no pod has a claim or a host path in a volume named {name!r}; {choices}"
+                "--volume",
+                f"no pod has a claim or a host path in a volume named {name!r}; {choices}",
             )
         path = Path(directory).expanduser()
         if not directory or not path.exists():
-            raise exits.UsageError("--volume", f"{directory!r} does not exist; create the directory first")
+            raise exits.UsageError(
+                "--volume", f"{directory!r} does not exist; create the directory first"
+            )
         volumes[name] = path.resolve()
     return volumes
 
@@ -174,14 +215,21 @@ def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str,
 def _images(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, str]:
     """Return the substitute for each --image OLD=NEW. Raises UsageError if NEW is empty or no pod can use OLD."""
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
-    known = sorted({container["image"] for pod in pods for _, container in pod_checks.containers(pod)})
+    known = sorted(
+        {container["image"] for pod in pods for _, container in pod_checks.containers(pod)}
+    )
     substitutes = values.pairs("--image", flags["image"])
     for old, new in substitutes.items():
         if not new:
-            raise exits.UsageError("--image", f"the new image for {old} is empty; write {old}=IMAGE")
-        # A misspelled name would otherwise run the original image. OLD can omit the tag or the digest, and an image
-        # with a `$(...)` reference could turn out to be any image.
-        if not any("$(" in image or image == old or image.startswith((f"{old}:", f"{old}@")) for image in known):
+            raise exits.UsageError(
+                "--image", f"the new image for {old} is empty; write {old}=IMAGE"
+            )
+        # A misspelled name would otherwise run the original image. OLD can omit the tag or the
+        # digest, and an image with a `$(...)` reference could turn out to be any image.
+        if not any(
+            "$(" in image or image == old or image.startswith((f"{old}:", f"{old}@"))
+            for image in known
+        ):
             choices = f"use one of {', '.join(known)}" if known else "remove the option"
             raise exits.UsageError("--image", f"no pod has the image {old!r}; {choices}")
     return substitutes

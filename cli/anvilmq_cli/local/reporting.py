@@ -52,7 +52,9 @@ class StepPrinter(Listener):
             self._terminal.error(f"--- # {step}\n{yaml_text.dump(pod).rstrip()}")
 
     def failed(self, step: str, job: Job, error: HandlerFailed) -> None:
-        self.logged(step, f"attempt {job.attempt} of {job.max_attempts} failed: {error.reason}", "error")
+        self.logged(
+            step, f"attempt {job.attempt} of {job.max_attempts} failed: {error.reason}", "error"
+        )
 
 
 class OtherLogs(LogPrinter):

@@ -21,21 +21,31 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
     """
     runnable = [resource for kind in _KINDS for resource in bundle.of(kind)]
     if not runnable:
-        raise UsageError("", "the input has no FlowRun, JobScheduler or FlowTemplate; add the file that defines one")
+        raise UsageError(
+            "",
+            "the input has no FlowRun, JobScheduler or FlowTemplate; add the file that defines one",
+        )
     if name is not None:
         for resource in runnable:
             if name.lower() in (resource.name, _full_name(resource)):
                 return resource
-        raise UsageError("--name", f"the input has no resource named {name!r}; use one of {_names(runnable)}")
+        raise UsageError(
+            "--name", f"the input has no resource named {name!r}; use one of {_names(runnable)}"
+        )
     preferred_kind = runnable[0].kind  # `_KINDS`, and so `runnable`, is in order of preference.
     candidates = bundle.of(preferred_kind)
     if preferred_kind == FLOW_TEMPLATE:
-        nested = {inner.name for outer in candidates for inner in steps.nested_templates(bundle, outer)}
+        nested = {
+            inner.name for outer in candidates for inner in steps.nested_templates(bundle, outer)
+        }
         outermost = [template for template in candidates if template.name not in nested]
         if outermost:  # There are none if the templates form a cycle.
             candidates = outermost
     if len(candidates) > 1:
-        raise UsageError("", f"the input has several resources to run; choose one with --name: {_names(candidates)}")
+        raise UsageError(
+            "",
+            f"the input has several resources to run; choose one with --name: {_names(candidates)}",
+        )
     return candidates[0]
 
 

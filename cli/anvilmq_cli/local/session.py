@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 
 @contextlib.asynccontextmanager
-async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = None) -> AsyncIterator[Node | None]:
+async def open_node(
+    cli: Cli, plan: Plan, admin: Admin, store_id: str | None = None
+) -> AsyncIterator[Node | None]:
     """Yield a Node, which runs pods in Docker or Podman. Raises CommandExit.
 
     Yield None instead if the plan has no pods, or if stubs replace all of them.
@@ -39,14 +41,18 @@ async def open_node(cli: Cli, plan: Plan, admin: Admin, store_id: str | None = N
     try:
         async with connection.connect(plan.flags["engine"]) as engine:
             cli.terminal.note(f"using {engine.name} at {engine.address}")
-            async with pods.open_node(engine, admin, plan.bundle, options, cli.terminal.note, store_id) as node:
+            async with pods.open_node(
+                engine, admin, plan.bundle, options, cli.terminal.note, store_id
+            ) as node:
                 yield node
     except connection.EngineError as error:
         raise exits.CommandExit(exits.USAGE, f"error: {error}") from None
 
 
 @contextlib.asynccontextmanager
-async def serving(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]) -> AsyncIterator[None]:
+async def serving(
+    app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]
+) -> AsyncIterator[None]:
     """During the block, run a worker that passes jobs to the local runner.
 
     `handlers` has the pod or HTTP handler for each queue and job name that the worker takes, or
@@ -55,8 +61,11 @@ async def serving(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedH
     if not handlers:
         yield
         return
-    # Drop the worker's own log records for these jobs, because the step printer already reports them.
-    logging.getLogger("anvilmq.worker").addFilter(lambda record: not _is_about_runner_job(record, handlers))
+    # Drop the worker's own log records for these jobs, because the step printer already reports
+    # them.
+    logging.getLogger("anvilmq.worker").addFilter(
+        lambda record: not _is_about_runner_job(record, handlers)
+    )
     routing.define_handlers(app, runner, handlers)
     worker = Worker(app, pools=routing.pools(app, routing.CONCURRENCY), prefetch=0, name="local")
     await worker.start()
@@ -66,7 +75,9 @@ async def serving(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedH
         await worker.stop(grace="0")
 
 
-def _is_about_runner_job(record: logging.LogRecord, handlers: Mapping[Target, DefinedHandler | None]) -> bool:
+def _is_about_runner_job(
+    record: logging.LogRecord, handlers: Mapping[Target, DefinedHandler | None]
+) -> bool:
     """Return whether a log record's queue and job name are those of one of these handlers."""
     fields = vars(record)
     return (fields.get("queue"), fields.get("job_name")) in handlers

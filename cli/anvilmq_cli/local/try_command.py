@@ -17,25 +17,34 @@ from anvilmq_common.platforms import require_posix
 
 async def try_manifests(
     cli: Cli,
-    paths: Annotated[list[str], argument("PATH|-", "Manifest files or directories. Use - for stdin.")],
+    paths: Annotated[
+        list[str], argument("PATH|-", "Manifest files or directories. Use - for stdin.")
+    ],
     *,
     name: Annotated[
         str | None,
-        option("--name [KIND/]NAME", "The FlowRun, JobScheduler or FlowTemplate to run, if there are several."),
+        option(
+            "--name [KIND/]NAME",
+            "The FlowRun, JobScheduler or FlowTemplate to run, if there are several.",
+        ),
     ] = None,
     param: Parameter = None,
     params: Params = None,
     at: Annotated[
-        str | None, option("--at TIME", "Time to use for $(run.time) and $(run.date). Defaults to now.")
+        str | None,
+        option("--at TIME", "Time to use for $(run.time) and $(run.date). Defaults to now."),
     ] = None,
     app: Annotated[
-        str | None, option("--app MODULE:APP", "Run the steps that are Python handlers with this app.")
+        str | None,
+        option("--app MODULE:APP", "Run the steps that are Python handlers with this app."),
     ] = None,
     approve: Annotated[
-        list[str] | None, option("--approve STEP", "Approve a step instead of asking. Can be repeated.")
+        list[str] | None,
+        option("--approve STEP", "Approve a step instead of asking. Can be repeated."),
     ] = None,
     reject: Annotated[
-        list[str] | None, option("--reject STEP", "Reject a step instead of asking. Can be repeated.")
+        list[str] | None,
+        option("--reject STEP", "Reject a step instead of asking. Can be repeated."),
     ] = None,
     **flags: Unpack[LocalFlags],
 ) -> int:
@@ -54,7 +63,9 @@ async def try_manifests(
     if not all(importlib.util.find_spec(package) for package in broker_packages):
         from anvilmq_common.install import install_command
 
-        raise exits.CommandExit(exits.FAILED, f"error: the broker is not installed; run: {install_command('local')}")
+        raise exits.CommandExit(
+            exits.FAILED, f"error: the broker is not installed; run: {install_command('local')}"
+        )
     from anvilmq_cli.local import plan, trying
 
     at_ms = times.timestamp_ms("--at", at) if at else None

@@ -110,7 +110,8 @@ async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
                 if job is not None:
                     await _print_steps(cli, admin, job)
                 if node is not None:
-                    # Unless the user interrupted the run, keep its remaining workspace volumes for inspection.
+                    # Unless the user interrupted the run, keep its remaining workspace volumes for
+                    # inspection.
                     await _stop_node(cli, node, keeps_workspaces=not interrupts.first.is_set())
     if job is None or interrupts.first.is_set():
         return exits.INTERRUPTED
@@ -134,14 +135,18 @@ def _check_workers(plan: Plan, app: Anvil | None) -> None:
     all of its jobs, so it is also an error to stub only some of them.
     """
     paused = {
-        queue.spec.get("queueName", queue.name): queue for queue in plan.bundle.of(QUEUE) if queue.spec.get("paused")
+        queue.spec.get("queueName", queue.name): queue
+        for queue in plan.bundle.of(QUEUE)
+        if queue.spec.get("paused")
     }
     for step in plan.steps:
         if step.target is None:
             continue
         queue_name, _ = step.target
         if queue_name in paused:
-            raise paused[queue_name].error(f"spec.paused: step {step.path} would never start; remove the field")
+            raise paused[queue_name].error(
+                f"spec.paused: step {step.path} would never start; remove the field"
+            )
     for step in plan.worker_steps:
         assert step.target is not None
         if plan.stubs.matches_all_jobs(step):
@@ -149,7 +154,9 @@ def _check_workers(plan: Plan, app: Anvil | None) -> None:
         if app is None or app.registry.find(*step.target) is None:
             cause = "add --app MODULE:APP" if app is None else "add its handler to the app"
             remedy = f"{cause}, or stub it with --stub '{step.path}=null'"
-            raise step.resource.error(f"{step.field}: nothing can run the job {'/'.join(step.target)}; {remedy}")
+            raise step.resource.error(
+                f"{step.field}: nothing can run the job {'/'.join(step.target)}; {remedy}"
+            )
     try:
         if app is not None:
             routing.check_shared_handlers(app, plan.steps, plan.stubs)
@@ -166,11 +173,15 @@ def _apply_parameters(cli: Cli, plan: Plan, entry: Resource, request: Request) -
         return
     template = steps.template_of(plan.bundle, entry)
     if template is None:
-        raise exits.UsageError("--param", f"JobScheduler {entry.name} runs no template; remove the option")
+        raise exits.UsageError(
+            "--param", f"JobScheduler {entry.name} runs no template; remove the option"
+        )
     if entry.kind in (FLOW_RUN, JOB_SCHEDULER):
         # A scheduler has its parameters in spec.flow.params, and a FlowRun in spec.params.
         holder = entry.spec.get("flow", entry.spec)
-        holder["params"] = holder.get("params", {}) | json.loads(_parameters_json(cli, template, request))
+        holder["params"] = holder.get("params", {}) | json.loads(
+            _parameters_json(cli, template, request)
+        )
 
 
 def _parameters_json(cli: Cli, template: Resource, request: Request) -> str:
@@ -179,22 +190,30 @@ def _parameters_json(cli: Cli, template: Resource, request: Request) -> str:
     return template_values.as_text(cli, declared, request.param, request.params)
 
 
-async def _prepare_start_request(cli: Cli, admin: Admin, entry: Resource, request: Request) -> _StartRequest:
+async def _prepare_start_request(
+    cli: Cli, admin: Admin, entry: Resource, request: Request
+) -> _StartRequest:
     """Return the request that starts the run, without starting it.
 
-    A scheduler is stored as suspended, so that it runs only when triggered. A flow is checked with a dry run.
+    A scheduler is stored as suspended, so that it runs only when triggered. A flow is checked with
+    a dry run.
     """
     if entry.kind == JOB_SCHEDULER:
         if request.at_ms is not None and request.at_ms > cli.now_ms():
-            raise exits.UsageError("--at", "a scheduler can only run a past time; choose one, or run its template")
+            raise exits.UsageError(
+                "--at", "a scheduler can only run a past time; choose one, or run its template"
+            )
         await applying.apply_scheduler(admin, entry, is_suspended=True)
         return TriggerSchedulerRequest(name=entry.name, tick_at_ms=request.at_ms)
-    # `attribute_errors` rewrites a rejection to name its source, which is the FlowRun's file or a command-line option.
+    # `attribute_errors` rewrites a rejection to name its source, which is the FlowRun's file or a
+    # command-line option.
     if entry.kind == FLOW_RUN:
         run_request = applying.run_request(entry)
         attribute_errors = applying.blamed_on(entry)
     else:
-        run_request = RunFlowTemplateRequest(template=entry.name, parameters_json=_parameters_json(cli, entry, request))
+        run_request = RunFlowTemplateRequest(
+            template=entry.name, parameters_json=_parameters_json(cli, entry, request)
+        )
         attribute_errors = template_values.errors_named_by_flag(request.param, request.params)
     run_request.run_time_ms = request.at_ms or 0  # 0 means now.
     run_request.dry_run = True
@@ -213,11 +232,17 @@ async def _start(admin: Admin, start_request: _StartRequest) -> str:
 
 
 async def _follow(
-    cli: Cli, admin: Admin, job_id: str, logs: LogPrinter, approver: Approver, interrupts: _Interrupts
+    cli: Cli,
+    admin: Admin,
+    job_id: str,
+    logs: LogPrinter,
+    approver: Approver,
+    interrupts: _Interrupts,
 ) -> types_pb2.Job | None:
     """Print the run's logs and decide its approvals until it finishes, and return its root job.
 
-    The first signal cancels the run, which can still clean up. A second signal ends the wait, and returns None.
+    The first signal cancels the run, which can still clean up. A second signal ends the wait, and
+    returns None.
     """
 
     async def cancel_when_interrupted() -> None:
@@ -228,7 +253,9 @@ async def _follow(
             await admin.cancel_job(CancelJobRequest(job_id=job_id, reason="interrupted"))
         await interrupts.second.wait()
 
-    finished = asyncio.create_task(results.create_waiter(cli, admin).wait(job_id, logs.print_new_lines))
+    finished = asyncio.create_task(
+        results.create_waiter(cli, admin).wait(job_id, logs.print_new_lines)
+    )
     stopped = asyncio.create_task(cancel_when_interrupted())
     deciding = asyncio.create_task(approver.run(admin))
     try:
@@ -241,12 +268,18 @@ async def _follow(
 
 @contextlib.asynccontextmanager
 async def _workers(
-    cli: Cli, plan: Plan, broker: in_process.Broker, app: Anvil | None, node: Node | None, printer: StepPrinter
+    cli: Cli,
+    plan: Plan,
+    broker: in_process.Broker,
+    app: Anvil | None,
+    node: Node | None,
+    printer: StepPrinter,
 ) -> AsyncIterator[None]:
     """Run the workers of a local run during the block.
 
-    If the user has given an `app`, one worker runs its handlers, with stubs in place of those that are stubbed.
-    Another worker passes all remaining jobs to the local runner: pods, HTTP requests and stubbed steps.
+    If the user has given an `app`, one worker runs its handlers, with stubs in place of those that
+    are stubbed. Another worker passes all remaining jobs to the local runner: pods, HTTP requests
+    and stubbed steps.
     """
     runner_app = Anvil()
     broker.connect(runner_app)
@@ -255,7 +288,9 @@ async def _workers(
     async with session.serving(runner_app, runner, handlers), contextlib.AsyncExitStack() as stack:
         if app is not None:
             broker.connect(app)
-            worker = in_process.AppWorker(routing.with_stubs(app, runner, plan.steps, plan.stubs), prefetch=0)
+            worker = in_process.AppWorker(
+                routing.with_stubs(app, runner, plan.steps, plan.stubs), prefetch=0
+            )
             await worker.start()
             stack.push_async_callback(worker.stop, grace="0")
         yield
@@ -264,7 +299,9 @@ async def _workers(
 async def _print_steps(cli: Cli, admin: Admin, job: types_pb2.Job) -> None:
     """Print the final state of each step if the job is a flow."""
     if job.flow_id:
-        flow = await admin.get_flow(GetFlowRequest(job_id=job.job_id, depth=100, max_children=1_000))
+        flow = await admin.get_flow(
+            GetFlowRequest(job_id=job.job_id, depth=100, max_children=1_000)
+        )
         for line in flow_watching.lines(flow, cli.now_ms()):
             cli.terminal.note(line)
 
@@ -284,5 +321,7 @@ async def _stop_node(cli: Cli, node: Node, *, keeps_workspaces: bool) -> None:
     for name in unexpired_volumes:
         node.owner.kept_volumes.add(name)
         cli.terminal.error(f"kept the workspace in the volume {name}")
-        cli.terminal.error(f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox:1.37")
+        cli.terminal.error(
+            f"  to look at it: {program} run --rm -it -v {name}:/volume -w /volume/files busybox:1.37"
+        )
         cli.terminal.error(f"  to remove it:  {program} volume rm {name}")

@@ -46,7 +46,11 @@ def view(now_ms: int) -> View[types.Job]:
             Column("DUE", lambda job: time_text.iso(job.due_at_ms), wide=True),
             Column("STARTED", lambda job: time_text.iso(job.started_at_ms), wide=True),
             Column("FINISHED", lambda job: time_text.iso(job.finished_at_ms), wide=True),
-            Column("REASON", lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason), wide=True),
+            Column(
+                "REASON",
+                lambda job: proto_values.enum_label(types.FinishReason, job.finish_reason),
+                wide=True,
+            ),
             Column("WORKER", lambda job: job.worker_id, wide=True),
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
@@ -112,8 +116,15 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Data", payload_text(job.data, job.content_type)),
         ("Pod", pod) if (pod := pod_name(job.progress_json)) else ("Progress", job.progress_json),
         ("Steps", _timeline_text(timeline.of_job(job, now_ms), now_ms)),
-        ("Result", proto_values.unavailable_result(job) or payload_text(job.result, job.result_content_type)),
-        *((f"Attempt {attempt.number}", attempt_text(attempt, now_ms)) for attempt in timeline.attempts(job)),
+        (
+            "Result",
+            proto_values.unavailable_result(job)
+            or payload_text(job.result, job.result_content_type),
+        ),
+        *(
+            (f"Attempt {attempt.number}", attempt_text(attempt, now_ms))
+            for attempt in timeline.attempts(job)
+        ),
     ]
 
 
@@ -138,7 +149,9 @@ def policy_text(policy: types.JobPolicy) -> str:
         name, is_duration = field.name.removesuffix("_ms"), field.name.endswith("_ms")
         if name not in {"backoff", "max_attempts"}:
             value = getattr(policy, field.name)
-            lines.append(f"{name.replace('_', '-')} {time_text.exact(value) if is_duration else value}")
+            lines.append(
+                f"{name.replace('_', '-')} {time_text.exact(value) if is_duration else value}"
+            )
     return "\n".join(lines)
 
 
@@ -152,7 +165,9 @@ def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
     """Format an attempt's outcome, duration, worker and last stack trace lines."""
     outcome = proto_values.enum_label(types.AttemptOutcome, attempt.outcome) or "running"
     took = time_text.short((attempt.ended_at_ms or now_ms) - attempt.started_at_ms)
-    lines = [f"{outcome} after {took} on {attempt.worker_id}, started {time_text.iso(attempt.started_at_ms)}"]
+    lines = [
+        f"{outcome} after {took} on {attempt.worker_id}, started {time_text.iso(attempt.started_at_ms)}"
+    ]
     if attempt.HasField("error"):
         lines.append(proto_values.error_text(attempt.error))
         lines.extend(attempt.error.stack.splitlines()[-_STACK_LINES:])
@@ -176,7 +191,11 @@ def _timeline_text(entries: list[timeline.Entry], now_ms: int) -> str:
 
 
 def _timeline_detail(entry: timeline.Entry, now_ms: int) -> str:
-    text = proto_values.error_text(entry.error) if entry.error else payload_text(entry.value, entry.source.content_type)
+    text = (
+        proto_values.error_text(entry.error)
+        if entry.error
+        else payload_text(entry.value, entry.source.content_type)
+    )
     text = " ".join(text[: _VALUE_CHARS + 1].split())
     parts = (
         f"job {entry.source.child_job_id}" if entry.source.child_job_id else "",
@@ -190,7 +209,9 @@ def _flow(job: types.Job) -> str:
     key = f"as {job.node_key}" if job.node_key else ""
     policy = proto_values.enum_label(types.ChildFailurePolicy, job.on_failure)
     return ", ".join(
-        part for part in (f"{job.flow_id} {key}".strip(), f"on failure {policy}" if policy else "") if part
+        part
+        for part in (f"{job.flow_id} {key}".strip(), f"on failure {policy}" if policy else "")
+        if part
     )
 
 
@@ -208,7 +229,11 @@ def _why(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
 
 
 def _state_now(job: types.Job) -> str:
-    return f"{state_text(job)}, cancelling" if job.cancel_requested and not job.finished_at_ms else state_text(job)
+    return (
+        f"{state_text(job)}, cancelling"
+        if job.cancel_requested and not job.finished_at_ms
+        else state_text(job)
+    )
 
 
 def _pairs(mapping: Mapping[str, str]) -> str:

@@ -35,8 +35,12 @@ def describe_error(error: AnvilError) -> str:
         return f"cannot reach a broker at {error.address} ({error.cause}); {remedy}"
     for setting in ("ANVILMQ_TOKEN_FILE", "ANVILMQ_CA_FILE"):
         text = _with_flag(setting, text)
-    fields = "; ".join(_describe_field(path, problem) for path, problem in error.fields.items() if path)
-    return " ".join(part for part in (fields or text, f"({error.reason})" if error.reason else "") if part)
+    fields = "; ".join(
+        _describe_field(path, problem) for path, problem in error.fields.items() if path
+    )
+    return " ".join(
+        part for part in (fields or text, f"({error.reason})" if error.reason else "") if part
+    )
 
 
 def _with_flag(setting: str, text: str) -> str:

@@ -1,6 +1,7 @@
 """Prints command results in the format selected with --output.
 
-The json, jsonl, yaml and name formats are stable. The table and wide formats can change between releases.
+The json, jsonl, yaml and name formats are stable. The table and wide formats can change between
+releases.
 """
 
 from __future__ import annotations
@@ -83,7 +84,9 @@ class Printer:
             from anvilmq.tooling import yaml_text
 
             return yaml_text.dump(value)
-        text = json.dumps(value, ensure_ascii=False, indent=None if self.format is Format.JSONL else 2)
+        text = json.dumps(
+            value, ensure_ascii=False, indent=None if self.format is Format.JSONL else 2
+        )
         # JSON allows unescaped C1 control characters, but terminals act on them.
         return re.sub("[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text) + "\n"
 
@@ -116,7 +119,9 @@ class Printer:
 class Listing(Generic[M]):
     """Prints a paged list. A long one is printed in parts, so that its length does not affect memory use."""
 
-    def __init__(self, printer: Printer, terminal: Terminal, view: View[M], *, detailed: bool = False) -> None:
+    def __init__(
+        self, printer: Printer, terminal: Terminal, view: View[M], *, detailed: bool = False
+    ) -> None:
         self._detailed = detailed
         self._printer = printer
         self._terminal = terminal
@@ -130,7 +135,10 @@ class Listing(Generic[M]):
     def add(self, items: Iterable[M]) -> None:
         """Add the items of one page."""
         self._buffered.extend(items)
-        if len(self._buffered) >= _MAX_BUFFERED or self._printer.format in {Format.JSONL, Format.NAME}:
+        if len(self._buffered) >= _MAX_BUFFERED or self._printer.format in {
+            Format.JSONL,
+            Format.NAME,
+        }:
             self._flush()
 
     def end(self, next_page_token: str) -> None:
@@ -141,7 +149,9 @@ class Listing(Generic[M]):
             if output_format.is_table and not self._has_started:
                 self._terminal.note("no results")
             if next_page_token:
-                self._terminal.note(f"more results are available; use --all or --page-token {next_page_token}")
+                self._terminal.note(
+                    f"more results are available; use --all or --page-token {next_page_token}"
+                )
         elif not self._has_started:
             self._printer.value({"items": [], **token})
         elif output_format is Format.JSON:
@@ -165,7 +175,9 @@ class Listing(Generic[M]):
             text = printer.text(printer.as_json(item)).rstrip().replace("\n", "\n    ")
             write(f",\n    {text}" if self._has_started else f'{{\n  "items": [\n    {text}')
         elif printer.format is Format.YAML:
-            printer.value([printer.as_json(item)] if self._has_started else {"items": [printer.as_json(item)]})
+            printer.value(
+                [printer.as_json(item)] if self._has_started else {"items": [printer.as_json(item)]}
+            )
         else:
             if self._has_started and printer.format.is_table:
                 write("\n")

@@ -19,7 +19,9 @@ REPORT_INTERVAL_S: Final = 5.0
 class Progress:
     """A context manager that reports progress towards `total`, which is None if unknown."""
 
-    def __init__(self, terminal: Terminal, clock: Clock, label: str, *, unit: str, total: int | None) -> None:
+    def __init__(
+        self, terminal: Terminal, clock: Clock, label: str, *, unit: str, total: int | None
+    ) -> None:
         self._terminal = terminal
         self._clock = clock
         self._label = label
@@ -36,7 +38,10 @@ class Progress:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
     ) -> None:
         if self._bar is not None:
             self._bar.stop()
@@ -57,7 +62,9 @@ class Progress:
         rate = self._done / took_s if took_s > 0 else 0.0
         parts = [self._count(), f"{rate:.0f}/s"]
         if self._total is not None and rate > 0:
-            parts.append(f"{time_text.short(round(max(self._total - self._done, 0) / rate * 1_000))} left")
+            parts.append(
+                f"{time_text.short(round(max(self._total - self._done, 0) / rate * 1_000))} left"
+            )
         return f"{self._label}: {', '.join(parts)}"
 
     def _count(self) -> str:

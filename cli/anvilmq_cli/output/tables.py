@@ -72,7 +72,9 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     filled = [[cell or "-" for cell in row] for row in rows]
     widths = [max(map(width, column)) for column in zip(*filled, strict=True)]
     return [
-        _GAP.join(cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)).rstrip()
+        _GAP.join(
+            cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)
+        ).rstrip()
         for row in filled
     ]
 
@@ -86,7 +88,10 @@ def width(text: str) -> int:
     """Return the number of terminal columns that the text occupies."""
     if text.isascii():
         return len(text)
-    return sum(2 if unicodedata.east_asian_width(c) in "WF" else 0 if unicodedata.combining(c) else 1 for c in text)
+    return sum(
+        2 if unicodedata.east_asian_width(c) in "WF" else 0 if unicodedata.combining(c) else 1
+        for c in text
+    )
 
 
 def _fitted(rows: Sequence[Sequence[str]], max_width: int) -> list[list[str]]:

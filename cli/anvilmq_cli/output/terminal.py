@@ -30,8 +30,8 @@ class Terminal:
         quiet: bool = False,
         program: Callable[[], str] = lambda: "anvilmq",
     ) -> None:
-        # A stream is None if the process started with it closed. The stdout fallback is read-only so that writes fail
-        # instead of silently discarding results.
+        # A stream is None if the process started with it closed. The stdout fallback is read-only
+        # so that writes fail instead of silently discarding results.
         self.stdin = stdin or sys.stdin or _open_devnull("r")
         self.stdout = stdout or sys.stdout or _open_devnull("r")
         self.stderr = stderr or sys.stderr or _open_devnull("w")
@@ -62,7 +62,9 @@ class Terminal:
             try:
                 self.stdout.write(text)
             except UnicodeEncodeError:
-                self.stdout.write(re.sub(r"[^\0-\x7f]+", lambda part: json.dumps(part[0])[1:-1], text))
+                self.stdout.write(
+                    re.sub(r"[^\0-\x7f]+", lambda part: json.dumps(part[0])[1:-1], text)
+                )
 
     def flush(self) -> None:
         """Flush stdout."""
@@ -103,7 +105,10 @@ class Terminal:
     def ask(self, question: str, hint: str, flag: str) -> str:
         """Read a confirmation. If stdin is not a terminal, raise a UsageError that suggests `flag`."""
         if not self.stdin.isatty():
-            raise UsageError("", f"{question} Cannot prompt because stdin is not a terminal; use {flag} to confirm")
+            raise UsageError(
+                "",
+                f"{question} Cannot prompt because stdin is not a terminal; use {flag} to confirm",
+            )
         self.stderr.write(f"{question} {hint} ")
         self.stderr.flush()
         with _interruptible():
@@ -141,7 +146,9 @@ def escape_controls(text: str) -> str:
     """Escape non-printable characters, except tabs and newlines, so that text cannot control the terminal."""
     if text.isprintable():
         return text
-    return "".join(c if c.isprintable() or c in "\n\t" else c.encode("unicode_escape").decode() for c in text)
+    return "".join(
+        c if c.isprintable() or c in "\n\t" else c.encode("unicode_escape").decode() for c in text
+    )
 
 
 def _text(data: bytes) -> str | None:

@@ -14,7 +14,11 @@ def find_flow(kubectl: Kubectl, text: str) -> str:
         raise exits.CommandExit(exits.NOT_FOUND, f"error: {problem}")
     status = run.get("status", {})
     if "flowId" not in status:
-        messages = (item["message"] for item in status.get("conditions", ()) if item["type"] == "Succeeded")
+        messages = (
+            item["message"] for item in status.get("conditions", ()) if item["type"] == "Succeeded"
+        )
         cause = next(messages, "") or "the operator has not seen it yet"
-        raise exits.CommandExit(exits.CONFLICT, f"error: FlowRun {name!r} has not started a flow: {cause}")
+        raise exits.CommandExit(
+            exits.CONFLICT, f"error: FlowRun {name!r} has not started a flow: {cause}"
+        )
     return str(status["flowId"])

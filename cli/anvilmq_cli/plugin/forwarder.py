@@ -1,7 +1,8 @@
 """A helper process that keeps `kubectl port-forward` running until the plugin exits.
 
-Its arguments are the remote port and the kubectl command. It prints one line, which is either the local port or kubectl's
-error. It stops when its standard input becomes readable or closes, so the tunnel ends even if the plugin is killed.
+Its arguments are the remote port and the kubectl command. It prints one line, which is either the
+local port or kubectl's error. It stops when its standard input becomes readable or closes, so the
+tunnel ends even if the plugin is killed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ _RECONNECT_S: Final = 1.0
 _REOPEN_TIMEOUT_S: Final = 20.0
 _LISTENING: Final = re.compile(r"Forwarding from 127\.0\.0\.1:(\d+)")
 # After these errors, kubectl can keep accepting connections without forwarding them.
-_STALLED: Final = re.compile(r"an error occurred forwarding|error creating \w+ stream", re.IGNORECASE)
+_STALLED: Final = re.compile(
+    r"an error occurred forwarding|error creating \w+ stream", re.IGNORECASE
+)
 
 
 class Forwarder:
@@ -85,7 +88,8 @@ class Forwarder:
         return line.strip()
 
     def _abandon(self, process: subprocess.Popen[str]) -> None:
-        # A credential plugin may be waiting for a login, so allow more time for each further attempt.
+        # A credential plugin may be waiting for a login, so allow more time for each further
+        # attempt.
         self._timeout_s *= 2
         process.kill()
 

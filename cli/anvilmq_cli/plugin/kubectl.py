@@ -19,7 +19,14 @@ _UNAVAILABLE = ("(Forbidden)", "doesn't have a resource type")
 
 def ready_condition(resource: dict[str, Any]) -> dict[str, Any]:
     """Return a resource's Ready condition, or an empty dictionary if it has none yet."""
-    return next((item for item in resource.get("status", {}).get("conditions", ()) if item["type"] == "Ready"), {})
+    return next(
+        (
+            item
+            for item in resource.get("status", {}).get("conditions", ())
+            if item["type"] == "Ready"
+        ),
+        {},
+    )
 
 
 class Kubectl:
@@ -39,23 +46,34 @@ class Kubectl:
         If `optional` is set, a resource is treated as missing if the user cannot read it or its CRD is not installed.
         """
         command = self._command("get", resource, *flags, "--ignore-not-found", "--output=json")
-        # Credential plugins print their login prompts to stderr, so normally leave it connected to the terminal.
+        # Credential plugins print their login prompts to stderr, so normally leave it connected to
+        # the terminal.
         stderr = subprocess.PIPE if optional else None
-        result = subprocess.run(command, stdout=subprocess.PIPE, stderr=stderr, encoding="utf-8", check=False)
-        if result.returncode and not (optional and any(text in result.stderr for text in _UNAVAILABLE)):
+        result = subprocess.run(
+            command, stdout=subprocess.PIPE, stderr=stderr, encoding="utf-8", check=False
+        )
+        if result.returncode and not (
+            optional and any(text in result.stderr for text in _UNAVAILABLE)
+        ):
             detail = " ".join((result.stderr or "check your context and permissions").split())
-            raise exits.CommandExit(exits.UNREACHABLE, f"error: kubectl cannot read {resource}: {detail}")
+            raise exits.CommandExit(
+                exits.UNREACHABLE, f"error: kubectl cannot read {resource}: {detail}"
+            )
         return dict(json.loads(result.stdout or "{}"))
 
     def can(self, verb: str, resource: str, *flags: str) -> bool:
         """Return whether the user has a permission."""
         command = self._command("auth", "can-i", verb, resource, *flags)
-        return subprocess.run(command, capture_output=True, encoding="utf-8", check=False).stdout.startswith("yes")
+        return subprocess.run(
+            command, capture_output=True, encoding="utf-8", check=False
+        ).stdout.startswith("yes")
 
     def is_denied(self, verb: str, resource: str) -> bool:
         """Return whether the user is known to lack a permission. Unlike `can`, this shows kubectl's prompts."""
         command = self._command("auth", "can-i", verb, resource)
-        return subprocess.run(command, stdout=subprocess.PIPE, encoding="utf-8", check=False).stdout.startswith("no")
+        return subprocess.run(
+            command, stdout=subprocess.PIPE, encoding="utf-8", check=False
+        ).stdout.startswith("no")
 
     def user(self) -> str:
         """Return the user's name in the cluster, or an empty string if the cluster does not say."""
@@ -66,14 +84,20 @@ class Kubectl:
     def secret(self, name: str, *, optional: bool = False) -> dict[str, str]:
         """Return the decoded values of a Secret."""
         data = self.get(f"secret/{name}", optional=optional).get("data", {})
-        return {key: base64.b64decode(value).decode(errors="replace") for key, value in data.items()}
+        return {
+            key: base64.b64decode(value).decode(errors="replace") for key, value in data.items()
+        }
 
     def no_broker(self, cause: str | None = None) -> exits.CommandExit:
         """Build the error for a namespace that has no broker."""
         names = self.options.get("--namespace")
         where = f"namespace {names[-1]!r}" if names else "the current namespace"
-        remedy = "list brokers with `kubectl get brokers.anvilmq.io -A` and select a namespace with -n"
-        return exits.CommandExit(exits.UNREACHABLE, f"error: no broker is deployed in {where}; {cause or remedy}")
+        remedy = (
+            "list brokers with `kubectl get brokers.anvilmq.io -A` and select a namespace with -n"
+        )
+        return exits.CommandExit(
+            exits.UNREACHABLE, f"error: no broker is deployed in {where}; {cause or remedy}"
+        )
 
     @contextmanager
     def port_forward(self, target: str, port: str) -> Iterator[str]:
@@ -100,5 +124,7 @@ class Kubectl:
     def _command(self, *arguments: str) -> list[str]:
         program = shutil.which("kubectl")
         if program is None:
-            raise exits.CommandExit(exits.USAGE, "error: kubectl was not found; install it and add it to the PATH")
+            raise exits.CommandExit(
+                exits.USAGE, "error: kubectl was not found; install it and add it to the PATH"
+            )
         return [program, *self.flags, *arguments]

@@ -14,7 +14,13 @@ import typer
 from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_cli.context import Cli, Environment
 from anvilmq_cli.input.options import option
-from anvilmq_cli.main import build_app, reduce_garbage_collection, run, selected_command, system_clock
+from anvilmq_cli.main import (
+    build_app,
+    reduce_garbage_collection,
+    run,
+    selected_command,
+    system_clock,
+)
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_cli.plugin.flow_runs import find_flow
 from anvilmq_cli.plugin.kubectl import Kubectl
@@ -75,7 +81,9 @@ def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
     app = build_app(only, is_plugin=True)
     register(app, "status", status, prints_data=False, connects=False)
     command = typer.main.get_command(app)
-    _add_options(command, [_cluster_option(kubectl, usage, text) for usage, text in _CLUSTER_OPTIONS.items()])
+    _add_options(
+        command, [_cluster_option(kubectl, usage, text) for usage, text in _CLUSTER_OPTIONS.items()]
+    )
     return command
 
 
@@ -100,7 +108,8 @@ def _cluster_option(kubectl: Kubectl, usage: str, text: str) -> Any:
 
 def _add_options(command: Any, options: list[Any]) -> None:
     for parameter in command.params:
-        # As in every kubectl command, -n selects the namespace. Other options keep their long names.
+        # As in every kubectl command, -n selects the namespace. Other options keep their long
+        # names.
         parameter.opts = [flag for flag in parameter.opts if flag != "-n"]
         if "--url" in parameter.opts:
             parameter.hidden = True

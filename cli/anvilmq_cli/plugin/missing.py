@@ -23,7 +23,9 @@ def pending_broker(kubectl: Kubectl) -> str | None:
 def broker_outage(kubectl: Kubectl) -> str:
     """Return why the Broker is not ready, or an empty string."""
     ready = ready_condition(kubectl.get("brokers.anvilmq.io/default", optional=True))
-    return f"{ready['reason']}: {ready.get('message', '')}" if ready.get("status") == "False" else ""
+    return (
+        f"{ready['reason']}: {ready.get('message', '')}" if ready.get("status") == "False" else ""
+    )
 
 
 def unapplied_resource(kubectl: Kubectl, error: AnvilError) -> str | None:

@@ -15,12 +15,16 @@ _MAX_DELAY: Final = timedelta(minutes=5)
 
 def operator_problem(kubectl: Kubectl) -> str | None:
     """Return why no operator serves the namespace, an empty string if one does, or None if the user cannot tell."""
-    resources = kubectl.get("brokers.anvilmq.io,jobschedulers.anvilmq.io", optional=True).get("items", [])
+    resources = kubectl.get("brokers.anvilmq.io,jobschedulers.anvilmq.io", optional=True).get(
+        "items", []
+    )
     if not kubectl.can("list", *_DEPLOYMENTS):
         return _neglect(resources)
     listing = kubectl.get(*_DEPLOYMENTS, "--selector=app.kubernetes.io/name=anvilmq-operator")
     namespaces = {resource["metadata"]["namespace"] for resource in resources}
-    deployments = [deployment for deployment in listing.get("items", ()) if _watches(deployment, namespaces)]
+    deployments = [
+        deployment for deployment in listing.get("items", ()) if _watches(deployment, namespaces)
+    ]
     if not deployments:
         return "no operator is installed for this namespace; install the chart, or add the namespace to watchNamespaces"
     if any(deployment.get("status", {}).get("readyReplicas") for deployment in deployments):
@@ -30,15 +34,25 @@ def operator_problem(kubectl: Kubectl) -> str | None:
 
 
 def _watches(deployment: dict[str, Any], namespaces: set[str]) -> bool:
-    arguments = [arg for item in deployment["spec"]["template"]["spec"]["containers"] for arg in item.get("args", ())]
-    watched = {argument.removeprefix(_WATCH_FLAG) for argument in arguments if argument.startswith(_WATCH_FLAG)}
+    arguments = [
+        arg
+        for item in deployment["spec"]["template"]["spec"]["containers"]
+        for arg in item.get("args", ())
+    ]
+    watched = {
+        argument.removeprefix(_WATCH_FLAG)
+        for argument in arguments
+        if argument.startswith(_WATCH_FLAG)
+    }
     return not watched or namespaces <= watched
 
 
 def _neglect(resources: list[dict[str, Any]]) -> str | None:
     """Look for work that a running operator would have done, using only the namespace's own resources."""
     now = datetime.now(UTC)
-    is_reachable = any(resource.get("status", {}).get("reason") == "Available" for resource in resources)
+    is_reachable = any(
+        resource.get("status", {}).get("reason") == "Available" for resource in resources
+    )
     for resource in resources:
         metadata, status = resource["metadata"], resource.get("status", {})
         if metadata.get("annotations", {}).get("anvilmq.io/reconcile") == "paused":

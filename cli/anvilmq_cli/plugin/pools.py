@@ -10,7 +10,10 @@ from anvilmq_cli.plugin.kubectl import Kubectl, ready_condition
 
 def pool_reports(kubectl: Kubectl) -> list[PoolReport]:
     """Describe each pool. The list is empty if the user cannot read pools."""
-    return [_report(pool) for pool in kubectl.get("workerpools.anvilmq.io", optional=True).get("items", ())]
+    return [
+        _report(pool)
+        for pool in kubectl.get("workerpools.anvilmq.io", optional=True).get("items", ())
+    ]
 
 
 def _report(pool: dict[str, Any]) -> PoolReport:

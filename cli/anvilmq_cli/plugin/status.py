@@ -13,7 +13,13 @@ from anvilmq_cli.plugin.pools import pool_reports
 from anvilmq_cli.plugin.tunnel import POD
 
 _CLAIM: Final = "persistentvolumeclaim/data-anvilmq-0"
-_EVENT_SUBJECTS: Final = {"broker/default", "statefulset/anvilmq", "deployment/anvilmq", POD, _CLAIM}
+_EVENT_SUBJECTS: Final = {
+    "broker/default",
+    "statefulset/anvilmq",
+    "deployment/anvilmq",
+    POD,
+    _CLAIM,
+}
 _PODS: Final = "--selector=app.kubernetes.io/name=anvilmq,anvilmq.io/broker=default"
 _MAX_EVENTS: Final = 10
 _STARTUP_WARNINGS: Final = {"Unhealthy", "FailedScheduling", "FailedMount", "FailedAttachVolume"}
@@ -35,7 +41,12 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
         ("Namespace", broker["metadata"]["namespace"]),
         ("Operator", _UNKNOWN if problem is None else problem or "running"),
         *((condition["type"], _describe_condition(condition)) for condition in conditions),
-        ("Conditions", "" if conditions else "none; check that the operator is running and watches this namespace"),
+        (
+            "Conditions",
+            ""
+            if conditions
+            else "none; check that the operator is running and watches this namespace",
+        ),
         ("Backup", status.get("backup", {}).get("error", "")),
         ("Notices", notice_error),
         ("Store", status.get("store", "")),
@@ -48,7 +59,9 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
     tables.print_details(cli.terminal, fields)
     states = {condition["type"]: condition["status"] for condition in conditions}
     is_healthy = (
-        states.get("Ready") == "True" and states.get("Stalled") != "True" and states.get("Reachable") != "False"
+        states.get("Ready") == "True"
+        and states.get("Stalled") != "True"
+        and states.get("Reachable") != "False"
     )
     return (
         exits.SUCCESS
@@ -59,7 +72,9 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
 
 def _find_pods(kubectl: Kubectl) -> list[dict[str, Any]]:
     # A user who cannot list pods may still be allowed to read the broker's pod by name.
-    pods = kubectl.get("pods", _PODS, optional=True).get("items") or [kubectl.get(POD, optional=True)]
+    pods = kubectl.get("pods", _PODS, optional=True).get("items") or [
+        kubectl.get(POD, optional=True)
+    ]
     return [pod for pod in pods if pod]
 
 
@@ -68,7 +83,9 @@ def _describe_condition(condition: dict[str, str]) -> str:
 
 
 def _describe_pod(pod: dict[str, Any]) -> str:
-    restarts = sum(container["restartCount"] for container in pod["status"].get("containerStatuses", ()))
+    restarts = sum(
+        container["restartCount"] for container in pod["status"].get("containerStatuses", ())
+    )
     image = pod["spec"]["containers"][0]["image"]
     # A pod on a lost node keeps the phase Running.
     state = "Terminating" if "deletionTimestamp" in pod["metadata"] else pod["status"]["phase"]

@@ -27,11 +27,20 @@ _VIEWER: Final = "anvilmq-viewer"
 def open_tunnel(kubectl: Kubectl, terminal: Terminal, options: Connection) -> Iterator[Connection]:
     """Forward a port to the broker, and fill in the credentials that the command line does not provide."""
     if options.url:
-        raise exits.UsageError("--url", "the plugin finds the broker itself; use -n, or run anvilmq without kubectl")
-    # The first request must be able to show a login prompt, so it cannot be one whose errors are hidden.
-    viewer = kubectl.secret(_VIEWER, optional=True) if kubectl.is_denied("get", f"secret/{_BINDING}") else {}
+        raise exits.UsageError(
+            "--url", "the plugin finds the broker itself; use -n, or run anvilmq without kubectl"
+        )
+    # The first request must be able to show a login prompt, so it cannot be one whose errors are
+    # hidden.
+    viewer = (
+        kubectl.secret(_VIEWER, optional=True)
+        if kubectl.is_denied("get", f"secret/{_BINDING}")
+        else {}
+    )
     binding = viewer or kubectl.secret(_BINDING)
-    fallback = "the read-only token" if viewer else "the application token, which has fewer permissions"
+    fallback = (
+        "the read-only token" if viewer else "the application token, which has fewer permissions"
+    )
     if not binding.keys() >= {"uri", "host", "port", "token"}:
         raise kubectl.no_broker(pending_broker(kubectl))
     if not options.token_file:

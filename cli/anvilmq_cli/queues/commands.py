@@ -28,7 +28,9 @@ async def list_queues(cli: Cli, *, prefix: NamePrefix = None, **flags: Unpack[Pa
     request = ListQueuesRequest(name_prefix=prefix, count_due_as_waiting=True)
     async with cli.admin() as admin:
         listing = cli.printer.listing(views.queues(cli.now_ms()))
-        await paging.print_pages(listing, flags, admin.list_queues, request, lambda page: page.queues)
+        await paging.print_pages(
+            listing, flags, admin.list_queues, request, lambda page: page.queues
+        )
         await restore_hold.warn(cli, admin)
 
 
@@ -44,7 +46,9 @@ async def top(
     *,
     prefix: NamePrefix = None,
     interval: Annotated[str, option("--interval DURATION", "Time between updates.")] = "2s",
-    count: Annotated[int | None, option("-n --count N", "Exit after this many updates.", min=1)] = None,
+    count: Annotated[
+        int | None, option("-n --count N", "Exit after this many updates.", min=1)
+    ] = None,
 ) -> None:
     """Show live backlogs, rates and workers, with the longest-waiting queue first.
 
@@ -64,7 +68,9 @@ async def metrics(
     queue: QueueName,
     *,
     since: Annotated[str, option("--since DURATION", "How far back to look.")] = "15m",
-    step: Annotated[str, option("--step DURATION", "Length of each interval, in whole minutes.")] = "1m",
+    step: Annotated[
+        str, option("--step DURATION", "Length of each interval, in whole minutes.")
+    ] = "1m",
 ) -> None:
     """Show a queue's recent throughput and latency.
 
@@ -74,7 +80,9 @@ async def metrics(
     from anvilmq_proto.v1.queue_service_pb2 import GetQueueMetricsRequest
 
     start_ms = max(1, cli.now_ms() - times.duration_ms("--since", since))
-    request = GetQueueMetricsRequest(queue=queue, start_at_ms=start_ms, step_ms=times.duration_ms("--step", step))
+    request = GetQueueMetricsRequest(
+        queue=queue, start_at_ms=start_ms, step_ms=times.duration_ms("--step", step)
+    )
     async with cli.admin() as admin:
         with queue_flags.naming_flags():
             response = await admin.get_queue_metrics(request)
@@ -95,7 +103,8 @@ async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> 
     request = UpdateQueueRequest(queue=queue, config=queue_flags.to_config(flags))
     async with cli.admin() as admin:
         if request.config.HasField("defaults") and not flags["clear_defaults"]:
-            # The API replaces all defaults at once, so merge them here and guard against a concurrent change.
+            # The API replaces all defaults at once, so merge them here and guard against a
+            # concurrent change.
             with suppress(QueueNotFound):
                 current = await _fetch(admin, queue)
                 request.config.CopyFrom(queue_flags.to_config(flags, current.config.defaults))
@@ -130,7 +139,10 @@ async def apply(cli: Cli, files: Files, *, dry_run: DryRun = False) -> int:
 
 
 async def reset(
-    cli: Cli, queue: QueueName, *, yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False
+    cli: Cli,
+    queue: QueueName,
+    *,
+    yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,
 ) -> None:
     """Restore a queue's default settings.
 
@@ -142,7 +154,9 @@ async def reset(
     async with cli.admin() as admin:
         counts = (await _fetch(admin, queue)).counts
         finished = counts.completed + counts.failed + counts.cancelled
-        question = f"Reset queue {queue} and apply the default retention to its {finished} finished jobs?"
+        question = (
+            f"Reset queue {queue} and apply the default retention to its {finished} finished jobs?"
+        )
         if not yes and not cli.terminal.confirm(question):
             raise exits.CommandExit(exits.FAILED, "nothing was changed")
         await admin.reset_queue(ResetQueueRequest(queue=queue))
@@ -153,7 +167,9 @@ async def pause(
     cli: Cli,
     queue: QueueName,
     *,
-    reason: Annotated[str | None, option("--reason TEXT", "Note to show in `queue get`, up to 1 KiB.")] = None,
+    reason: Annotated[
+        str | None, option("--reason TEXT", "Note to show in `queue get`, up to 1 KiB.")
+    ] = None,
 ) -> None:
     """Stop delivering a queue's jobs.
 
@@ -184,7 +200,9 @@ async def resume(cli: Cli, queue: QueueName) -> None:
 async def limit_for(
     cli: Cli,
     queue: QueueName,
-    duration: Annotated[str, argument("DURATION", "How long to stop delivering jobs, up to 24h. Use 0 to resume.")],
+    duration: Annotated[
+        str, argument("DURATION", "How long to stop delivering jobs, up to 24h. Use 0 to resume.")
+    ],
 ) -> None:
     """Stop delivering a queue's jobs for a while."""
     from anvilmq_proto.v1.queue_service_pb2 import RateLimitForRequest

@@ -27,9 +27,14 @@ def view(now_ms: int) -> View[Group]:
             Column("PENDING", lambda group: str(group.pending)),
             Column("ACTIVE", lambda group: f"{group.active}/{group.concurrency}"),
             Column("HEAD", lambda group: group.head_job_id),
-            Column("BLOCKED BY", lambda group: group.halted_by_job_id or group.head_wait.holder_job_id),
             Column(
-                "SINCE", lambda group: time_text.age(group.head_wait.since_at_ms, now_ms) if group.head_job_id else ""
+                "BLOCKED BY", lambda group: group.halted_by_job_id or group.head_wait.holder_job_id
+            ),
+            Column(
+                "SINCE",
+                lambda group: (
+                    time_text.age(group.head_wait.since_at_ms, now_ms) if group.head_job_id else ""
+                ),
             ),
             Column("UNTIL", lambda group: time_text.iso(group.head_wait.until_at_ms), wide=True),
             Column("RATE LIMIT", _rate_limit, wide=True),

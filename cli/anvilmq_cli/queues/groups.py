@@ -28,8 +28,12 @@ async def list_groups(
     cli: Cli,
     queue: QueueName,
     *,
-    blocked: Annotated[bool, option("--blocked", "Only list groups that cannot start their next job.")] = False,
-    prefix: Annotated[str | None, option("--prefix TEXT", "Only list IDs that start with this text.")] = None,
+    blocked: Annotated[
+        bool, option("--blocked", "Only list groups that cannot start their next job.")
+    ] = False,
+    prefix: Annotated[
+        str | None, option("--prefix TEXT", "Only list IDs that start with this text.")
+    ] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
     """List the groups that have unfinished jobs or settings, sorted by ID."""
@@ -38,7 +42,9 @@ async def list_groups(
     request = ListGroupsRequest(queue=queue, group_id_prefix=prefix, blocked_only=blocked)
     async with _admin_for(cli, queue) as admin:
         listing = cli.printer.listing(_view(cli))
-        await paging.print_pages(listing, flags, admin.list_groups, request, lambda page: page.groups)
+        await paging.print_pages(
+            listing, flags, admin.list_groups, request, lambda page: page.groups
+        )
 
 
 async def get_group(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
@@ -53,7 +59,8 @@ async def set_group(
     group_id: GroupId,
     *,
     concurrency: Annotated[
-        int | None, option("--concurrency N", "Maximum number of running jobs. Use 0 for the queue's setting.")
+        int | None,
+        option("--concurrency N", "Maximum number of running jobs. Use 0 for the queue's setting."),
     ] = None,
     rate_limit: Annotated[
         str | None,
@@ -91,7 +98,12 @@ async def pause(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
     async with _admin_for(cli, queue) as admin:
         await admin.pause_group(PauseGroupRequest(queue=queue, group_id=group_id))
         group = await _fetch(admin, queue, group_id)
-    _report(cli, group_id, group, f"paused group {group_id} ({group.pending} pending, {group.active} active)")
+    _report(
+        cli,
+        group_id,
+        group,
+        f"paused group {group_id} ({group.pending} pending, {group.active} active)",
+    )
 
 
 async def resume(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
@@ -112,7 +124,9 @@ async def limit_for(
     cli: Cli,
     queue: QueueName,
     group_id: GroupId,
-    duration: Annotated[str, argument("DURATION", "How long to stop delivering jobs, up to 24h. Use 0 to resume.")],
+    duration: Annotated[
+        str, argument("DURATION", "How long to stop delivering jobs, up to 24h. Use 0 to resume.")
+    ],
 ) -> None:
     """Stop delivering a group's jobs for a while."""
     from anvilmq.tooling import time_text
@@ -120,11 +134,17 @@ async def limit_for(
 
     if not group_id:
         raise UsageError("GROUP_ID", "is empty; use `queue limit-for` to limit the whole queue")
-    request = RateLimitForRequest(queue=queue, group_id=group_id, duration_ms=times.duration_ms("DURATION", duration))
+    request = RateLimitForRequest(
+        queue=queue, group_id=group_id, duration_ms=times.duration_ms("DURATION", duration)
+    )
     async with _admin_for(cli, queue) as admin:
         response = await admin.rate_limit_for(request)
     until = time_text.iso(response.until_at_ms)
-    note = f"limited group {group_id} until {until}" if until else f"lifted the temporary limit on group {group_id}"
+    note = (
+        f"limited group {group_id} until {until}"
+        if until
+        else f"lifted the temporary limit on group {group_id}"
+    )
     _report(cli, group_id, response, note)
 
 

@@ -18,7 +18,11 @@ if TYPE_CHECKING:
 
 class _SettingFlags(TypedDict):
     max_active: Annotated[
-        int | None, option("--max-active N", "Maximum number of running jobs across all workers. Use 0 for no limit.")
+        int | None,
+        option(
+            "--max-active N",
+            "Maximum number of running jobs across all workers. Use 0 for no limit.",
+        ),
     ]
     rate_limit: Annotated[
         str | None,
@@ -29,10 +33,14 @@ class _SettingFlags(TypedDict):
         ),
     ]
     max_jobs: Annotated[
-        int | None, option("--max-jobs N", "Reject new jobs while this many are unfinished. Use 0 for no limit.")
+        int | None,
+        option(
+            "--max-jobs N", "Reject new jobs while this many are unfinished. Use 0 for no limit."
+        ),
     ]
     max_completed: Annotated[
-        int | None, option("--max-completed N", "Number of completed jobs to keep. Use 0 for no limit.")
+        int | None,
+        option("--max-completed N", "Number of completed jobs to keep. Use 0 for no limit."),
     ]
     max_failed: Annotated[
         int | None,
@@ -46,7 +54,8 @@ class _SettingFlags(TypedDict):
         int | None, option("--group-concurrency N", "Maximum number of running jobs per group.")
     ]
     group_rate_limit: Annotated[
-        str | None, option("--group-rate-limit RATE", "Rate limit for each group. Use none for no limit.")
+        str | None,
+        option("--group-rate-limit RATE", "Rate limit for each group. Use none for no limit."),
     ]
     on_group_failure: Annotated[
         str | None,
@@ -93,7 +102,8 @@ class QueueFlags(_SettingFlags, PolicyFlags):
     clear_defaults: Annotated[
         bool,
         option(
-            "--clear-defaults", "Clear the queue's default job options before applying the ones given in this command."
+            "--clear-defaults",
+            "Clear the queue's default job options before applying the ones given in this command.",
         ),
     ]
 
@@ -103,11 +113,15 @@ def to_config(flags: QueueFlags, current_defaults: JobPolicy | None = None) -> Q
     from anvilmq import queue_settings
     from anvilmq_proto.v1.types_pb2 import JobSpec
 
-    values = {name: value for name, value in flags.items() if value is not None and value is not False}
+    values = {
+        name: value for name, value in flags.items() if value is not None and value is not False
+    }
     if flags["dead_letter_expired"] is False:
         values["dead_letter_expired"] = False
     if not values:
-        raise UsageError("", "no settings were given; use an option such as --max-active or --rate-limit")
+        raise UsageError(
+            "", "no settings were given; use an option such as --max-active or --rate-limit"
+        )
     values.pop("clear_defaults", None)
     policy = {name: values.pop(name) for name in PolicyFlags.__annotations__ if name in values}
     try:
@@ -151,4 +165,6 @@ def _flag_for(field: str) -> str:
         .partition(".")[0]
         .removesuffix("_ms")
     )
-    return name.upper() if name in {"queue", "group_id", "duration"} else f"--{name.replace('_', '-')}"
+    return (
+        name.upper() if name in {"queue", "group_id", "duration"} else f"--{name.replace('_', '-')}"
+    )

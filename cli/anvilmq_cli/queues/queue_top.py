@@ -33,13 +33,18 @@ async def run(cli: Cli, admin: Admin, prefix: str, interval_s: float, count: int
         queues = await retrier.call(lambda: _fetch(admin, prefix))
         now = cli.clock.monotonic()
         if cli.printer.format.is_table:
-            _draw(cli, queues, [_rate_column(title, previous, now - previous_at) for title in _RATES])
+            _draw(
+                cli, queues, [_rate_column(title, previous, now - previous_at) for title in _RATES]
+            )
         else:
             listing = cli.printer.listing(views.queues(cli.now_ms()))
             listing.add(queues)
             listing.end("")
         cli.terminal.flush()
-        previous, previous_at = {queue.queue: queue.totals for queue in queues if queue.HasField("totals")}, now
+        previous, previous_at = (
+            {queue.queue: queue.totals for queue in queues if queue.HasField("totals")},
+            now,
+        )
 
 
 async def _fetch(admin: Admin, prefix: str) -> list[pb.Queue]:
@@ -49,11 +54,15 @@ async def _fetch(admin: Admin, prefix: str) -> list[pb.Queue]:
     return sorted(queues, key=lambda queue: (-queue.oldest_waiting_age_ms, -queue.counts.active))
 
 
-def _rate_column(title: str, previous: dict[str, pb.QueueTotals], elapsed_s: float) -> Column[pb.Queue]:
+def _rate_column(
+    title: str, previous: dict[str, pb.QueueTotals], elapsed_s: float
+) -> Column[pb.Queue]:
     def rate(queue: pb.Queue) -> str:
         if queue.queue not in previous:
             return ""
-        change = getattr(queue.totals, _RATES[title]) - getattr(previous[queue.queue], _RATES[title])
+        change = getattr(queue.totals, _RATES[title]) - getattr(
+            previous[queue.queue], _RATES[title]
+        )
         # The totals start again from zero when the broker restarts.
         return f"{change / elapsed_s:.1f}" if change >= 0 else ""
 

@@ -40,13 +40,18 @@ async def clean(
     *,
     state: Annotated[
         list[str],
-        option("--state A,B", "Delete jobs in these states. The active state is not allowed. Can be repeated."),
+        option(
+            "--state A,B",
+            "Delete jobs in these states. The active state is not allowed. Can be repeated.",
+        ),
     ],
     older_than: Annotated[
         str | None, option("--older-than DURATION", "Delete only jobs older than this, such as 7d.")
     ] = None,
     name: Annotated[str | None, option("--name NAME", "Delete only jobs with this name.")] = None,
-    group_id: Annotated[str | None, option("--group-id ID", "Delete only jobs in this group.")] = None,
+    group_id: Annotated[
+        str | None, option("--group-id ID", "Delete only jobs in this group.")
+    ] = None,
     yes: Yes = False,
     dry_run: DryRun = False,
 ) -> int:
@@ -63,13 +68,18 @@ async def clean(
 
     request = CleanQueueRequest(
         queue=queue,
-        states=[values.enum_name("--state", types_pb2.JobState, word) for word in values.split_lists("--state", state)],
+        states=[
+            values.enum_name("--state", types_pb2.JobState, word)
+            for word in values.split_lists("--state", state)
+        ],
         older_than_ms=0 if older_than is None else times.duration_ms("--older-than", older_than),
         name=values.key("--name", name),
         group_id=values.key("--group-id", group_id),
     )
     if types_pb2.JOB_STATE_ACTIVE in request.states:
-        raise exits.UsageError("--state", "cannot include active; use `anvilmq job cancel` to stop running jobs")
+        raise exits.UsageError(
+            "--state", "cannot include active; use `anvilmq job cancel` to stop running jobs"
+        )
     return await _remove(cli, request, ask=not yes, dry_run=dry_run)
 
 
@@ -77,8 +87,12 @@ async def obliterate(
     cli: Cli,
     queue: QueueName,
     *,
-    confirm: Annotated[str | None, option("--confirm QUEUE", "Repeat the queue's name to skip the prompt.")] = None,
-    force: Annotated[bool, option("--force", "Also delete active jobs, and interrupt their handlers.")] = False,
+    confirm: Annotated[
+        str | None, option("--confirm QUEUE", "Repeat the queue's name to skip the prompt.")
+    ] = None,
+    force: Annotated[
+        bool, option("--force", "Also delete active jobs, and interrupt their handlers.")
+    ] = False,
     dry_run: DryRun = False,
 ) -> int:
     """Delete a queue and everything in it.
@@ -101,7 +115,10 @@ async def obliterate(
         if dry_run:
             cli.terminal.note(f"{contents} would be removed")
             return exits.SUCCESS
-        if (confirm or cli.terminal.ask(f"Remove {contents}?", "Type its name:", f"--confirm {queue}")) != queue:
+        if (
+            confirm
+            or cli.terminal.ask(f"Remove {contents}?", "Type its name:", f"--confirm {queue}")
+        ) != queue:
             raise exits.CommandExit(exits.FAILED, "nothing was removed")
         await report.run(admin, request, count)
     return report.finish()

@@ -14,7 +14,10 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 def status(queue: pb.Queue) -> str:
     """List the queue's conditions, or return "ok" if it has none."""
-    names = ["no-workers" if name == "no_worker" else name.replace("_", "-") for name in health.queue_conditions(queue)]
+    names = [
+        "no-workers" if name == "no_worker" else name.replace("_", "-")
+        for name in health.queue_conditions(queue)
+    ]
     return ",".join(names) or "ok"
 
 
@@ -39,7 +42,10 @@ SUMMARY: Final[tuple[Column[pb.Queue], ...]] = (
 OUTCOMES: Final[View[pb.ApplyQueueResponse]] = View(
     columns=(
         Column("NAME", lambda response: response.queue.queue),
-        Column("OUTCOME", lambda response: proto_values.enum_label(types.UpsertOutcome, response.outcome)),
+        Column(
+            "OUTCOME",
+            lambda response: proto_values.enum_label(types.UpsertOutcome, response.outcome),
+        ),
     ),
     details=lambda _: (),
     name=lambda response: response.queue.queue,
@@ -51,8 +57,13 @@ METRICS: Final[View[pb.QueueMetricPoint]] = View(
         Column("ADDED", lambda point: str(point.added)),
         Column("COMPLETED", lambda point: str(point.completed)),
         Column("FAILED", lambda point: str(point.failed)),
-        Column("WAIT P95", lambda point: time_text.short(point.wait_p95_ms) if point.wait_p95_ms else ""),
-        Column("RUN P95", lambda point: time_text.short(point.run_p95_ms) if point.run_p95_ms else ""),
+        Column(
+            "WAIT P95",
+            lambda point: time_text.short(point.wait_p95_ms) if point.wait_p95_ms else "",
+        ),
+        Column(
+            "RUN P95", lambda point: time_text.short(point.run_p95_ms) if point.run_p95_ms else ""
+        ),
     ),
     details=lambda _: (),
     name=lambda point: time_text.iso(point.at_ms),
@@ -83,10 +94,19 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
         ("Status", status(queue)),
         ("Pause reason", queue.pause_reason),
         ("Limited until", time_text.relative(queue.rate_limited_until_at_ms, now_ms)),
-        ("Jobs", ", ".join(f"{count} {field.name}" for field, count in queue.counts.ListFields()) or "none"),
+        (
+            "Jobs",
+            ", ".join(f"{count} {field.name}" for field, count in queue.counts.ListFields())
+            or "none",
+        ),
         ("Oldest waiting", _oldest(queue)),
         ("Workers", str(queue.connected_workers)),
-        ("Groups", f"{queue.group_count} ({queue.blocked_group_count} blocked)" if queue.group_count else ""),
+        (
+            "Groups",
+            f"{queue.group_count} ({queue.blocked_group_count} blocked)"
+            if queue.group_count
+            else "",
+        ),
         ("Max active", str(config.max_active or "")),
         ("Rate limit", _rate(config.rate_limit)),
         ("Max jobs", str(config.max_jobs or "")),
@@ -97,9 +117,18 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
         ("Dead-letter expired", "yes" if config.dead_letter_expired else ""),
         ("Group concurrency", str(config.group_concurrency)),
         ("Group rate limit", _rate(config.group_rate_limit)),
-        ("On group failure", proto_values.enum_label(pb.GroupFailurePolicy, config.on_group_failure)),
-        ("Ordering delay", time_text.exact(config.ordering_delay_ms) if config.ordering_delay_ms else ""),
-        ("Job defaults", "\n".join(_default(field.name, value) for field, value in config.defaults.ListFields())),
+        (
+            "On group failure",
+            proto_values.enum_label(pb.GroupFailurePolicy, config.on_group_failure),
+        ),
+        (
+            "Ordering delay",
+            time_text.exact(config.ordering_delay_ms) if config.ordering_delay_ms else "",
+        ),
+        (
+            "Job defaults",
+            "\n".join(_default(field.name, value) for field, value in config.defaults.ListFields()),
+        ),
         ("Owner", proto_values.owner_text(queue)),
     ]
 
@@ -107,7 +136,11 @@ def _details(queue: pb.Queue, now_ms: int) -> list[tuple[str, str]]:
 def _default(field: str, value: int | types.Backoff) -> str:
     """Format a default job option with the name and syntax of its command-line option."""
     if isinstance(value, types.Backoff):
-        cap = f",max={time_text.exact(value.max_delay_ms)}" if value.kind == types.BACKOFF_KIND_EXPONENTIAL else ""
+        cap = (
+            f",max={time_text.exact(value.max_delay_ms)}"
+            if value.kind == types.BACKOFF_KIND_EXPONENTIAL
+            else ""
+        )
         kind = proto_values.enum_label(types.BackoffKind, value.kind)
         text = f"{kind}:{time_text.exact(value.delay_ms)}{cap},jitter={value.jitter:g}"
     else:

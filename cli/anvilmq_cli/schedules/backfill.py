@@ -21,15 +21,28 @@ async def backfill(
             "Without a UTC offset, it is in the schedule's time zone.",
         ),
     ],
-    end: Annotated[str | None, option("--to DATE", "End of the range, which is excluded. Defaults to now.")] = None,
+    end: Annotated[
+        str | None, option("--to DATE", "End of the range, which is excluded. Defaults to now.")
+    ] = None,
     parallel: Annotated[
-        int, option("--parallel N", "Number of runs to have in progress at a time, up to 100.", min=1, max=100)
+        int,
+        option(
+            "--parallel N",
+            "Number of runs to have in progress at a time, up to 100.",
+            min=1,
+            max=100,
+        ),
     ] = 1,
     run_key: Annotated[
         str | None,
-        option("--run-key KEY", "Use a new key to repeat runs that were already backfilled in the last 24 hours."),
+        option(
+            "--run-key KEY",
+            "Use a new key to repeat runs that were already backfilled in the last 24 hours.",
+        ),
     ] = None,
-    dry_run: Annotated[bool, option("--dry-run", "List the scheduled times without starting any runs.")] = False,
+    dry_run: Annotated[
+        bool, option("--dry-run", "List the scheduled times without starting any runs.")
+    ] = False,
     yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,
 ) -> int:
     """Run a schedule for each of its scheduled times in a past range.

@@ -40,16 +40,25 @@ class TimingFlags(TypedDict):
     cron: Annotated[
         str | None,
         option(
-            "--cron EXPR", "Cron expression with five fields, six fields (seconds first) or a macro such as @daily."
+            "--cron EXPR",
+            "Cron expression with five fields, six fields (seconds first) or a macro such as @daily.",
         ),
     ]
     every: Annotated[
         str | None,
-        option("--every DURATION", "Interval between runs, aligned to the Unix epoch. The minimum is 100ms."),
+        option(
+            "--every DURATION",
+            "Interval between runs, aligned to the Unix epoch. The minimum is 100ms.",
+        ),
     ]
-    offset: Annotated[str | None, option("--offset DURATION", "Shift each --every run by this amount.")]
+    offset: Annotated[
+        str | None, option("--offset DURATION", "Shift each --every run by this amount.")
+    ]
     time_zone: Annotated[
-        str | None, option("--time-zone ZONE", "Time zone for --cron, such as Europe/Berlin. Defaults to Etc/UTC.")
+        str | None,
+        option(
+            "--time-zone ZONE", "Time zone for --cron, such as Europe/Berlin. Defaults to Etc/UTC."
+        ),
     ]
 
 
@@ -57,7 +66,9 @@ async def list_schedules(
     cli: Cli,
     *,
     prefix: NamePrefix = None,
-    queue: Annotated[str | None, option("--queue QUEUE", "Only list schedules that add jobs to this queue.")] = None,
+    queue: Annotated[
+        str | None, option("--queue QUEUE", "Only list schedules that add jobs to this queue.")
+    ] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
     """List schedules, sorted by name."""
@@ -67,7 +78,9 @@ async def list_schedules(
     request = ListSchedulersRequest(name_prefix=prefix or "", queue=queue or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(views.view(cli.now_ms()))
-        await paging.print_pages(listing, flags, admin.list_schedulers, request, lambda page: page.schedulers)
+        await paging.print_pages(
+            listing, flags, admin.list_schedulers, request, lambda page: page.schedulers
+        )
         await restore_hold.warn(cli, admin)
 
 
@@ -79,18 +92,27 @@ async def get_schedule(cli: Cli, name: Name) -> None:
 
     async with cli.admin() as admin:
         scheduler = (await admin.get_scheduler(GetSchedulerRequest(name=name))).scheduler
-        slot_wait = await step_lookup.slot_wait(admin, scheduler.last_flow_id) if scheduler.last_flow_id else ""
+        slot_wait = (
+            await step_lookup.slot_wait(admin, scheduler.last_flow_id)
+            if scheduler.last_flow_id
+            else ""
+        )
     cli.printer.one(scheduler, views.view(cli.now_ms(), slot_wait))
 
 
 async def preview(
     cli: Cli,
     name: Annotated[
-        str | None, argument("NAME", "Name of an existing schedule. Omit it to use --cron or --every.")
+        str | None,
+        argument("NAME", "Name of an existing schedule. Omit it to use --cron or --every."),
     ] = None,
     *,
-    after: Annotated[str | None, option("--after TIME", "Show run times after this time. Defaults to now.")] = None,
-    count: Annotated[int, option("--count N", "Number of run times to show, up to 100.", min=1, max=100)] = 5,
+    after: Annotated[
+        str | None, option("--after TIME", "Show run times after this time. Defaults to now.")
+    ] = None,
+    count: Annotated[
+        int, option("--count N", "Number of run times to show, up to 100.", min=1, max=100)
+    ] = 5,
     **flags: Unpack[TimingFlags],
 ) -> None:
     """Show a schedule's next run times.
@@ -103,10 +125,16 @@ async def preview(
     from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, PreviewScheduleRequest
 
     if name is not None and " " in name:
-        raise exits.UsageError("NAME", f"cannot contain spaces; to preview an expression, use --cron {name!r}")
+        raise exits.UsageError(
+            "NAME", f"cannot contain spaces; to preview an expression, use --cron {name!r}"
+        )
     if (name is None) == all(value is None for value in flags.values()):
-        raise exits.UsageError("NAME", "specify either a schedule name or --cron/--every, but not both")
-    request = PreviewScheduleRequest(count=count, after_at_ms=times.timestamp_ms("--after", after) if after else 0)
+        raise exits.UsageError(
+            "NAME", "specify either a schedule name or --cron/--every, but not both"
+        )
+    request = PreviewScheduleRequest(
+        count=count, after_at_ms=times.timestamp_ms("--after", after) if after else 0
+    )
     if name is None:
         request.schedule.CopyFrom(_timing(flags))
     async with cli.admin() as admin:
@@ -123,7 +151,10 @@ async def run(
     *,
     run_key: Annotated[
         str | None,
-        option("--run-key KEY", "Idempotency key. Return the existing run if this key was used in the last 24 hours."),
+        option(
+            "--run-key KEY",
+            "Idempotency key. Return the existing run if this key was used in the last 24 hours.",
+        ),
     ] = None,
     wait: Wait = False,
     log: Log = False,
@@ -143,7 +174,9 @@ async def run(
         response = await admin.trigger_scheduler(TriggerSchedulerRequest(name=name, run_key=key))
         run_id = response.job_id or response.flow_id
         if response.existing:
-            cli.terminal.note(f"{'job' if response.job_id else 'flow'} {run_id} already exists with this run key")
+            cli.terminal.note(
+                f"{'job' if response.job_id else 'flow'} {run_id} already exists with this run key"
+            )
         if wait:
             return await wait_and_print(cli, admin, run_id, log=log)
     cli.printer.ids([run_id], response)
@@ -216,13 +249,17 @@ async def _set_suspended(cli: Cli, names: list[str], *, suspended: bool) -> int:
     from anvilmq_proto.v1.scheduler_service_pb2 import SetSchedulerSuspendedRequest
 
     async def set_one(admin: Admin, name: str) -> str:
-        await admin.set_scheduler_suspended(SetSchedulerSuspendedRequest(name=name, suspended=suspended))
+        await admin.set_scheduler_suspended(
+            SetSchedulerSuspendedRequest(name=name, suspended=suspended)
+        )
         return "suspended" if suspended else "resumed"
 
     return await _for_each_schedule(cli, names, set_one)
 
 
-async def _for_each_schedule(cli: Cli, names: list[str], act: Callable[[Admin, str], Awaitable[str]]) -> int:
+async def _for_each_schedule(
+    cli: Cli, names: list[str], act: Callable[[Admin, str], Awaitable[str]]
+) -> int:
     """Apply an action to every schedule, even if some fail. Return the exit code for the first failure."""
     from anvilmq.errors import CallError
 

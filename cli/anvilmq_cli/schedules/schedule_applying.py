@@ -19,7 +19,12 @@ if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq_cli.context import Cli
 
-_DEFINITION_ERRORS: Final = (errors.InvalidArgument, errors.NotFound, errors.FailedPrecondition, errors.Unimplemented)
+_DEFINITION_ERRORS: Final = (
+    errors.InvalidArgument,
+    errors.NotFound,
+    errors.FailedPrecondition,
+    errors.Unimplemented,
+)
 """Errors caused by the definition itself rather than by permissions or the connection."""
 
 
@@ -27,22 +32,29 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
     """Upsert the schedules in the files and return the exit code."""
 
     async def upsert(admin: Admin, scheduler: pb.Scheduler) -> pb.UpsertSchedulerResponse:
-        response = await admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=dry_run))
+        response = await admin.upsert_scheduler(
+            pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=dry_run)
+        )
         if scheduler.spec.schedule.cron:
-            # The schedule is already stored, so a failure to fetch its warnings must not fail the command.
+            # The schedule is already stored, so a failure to fetch its warnings must not fail the
+            # command.
             with contextlib.suppress(errors.CallError):
                 request = pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=1)
                 for warning in (await admin.preview_schedule(request)).warnings:
                     cli.terminal.note(f"warning: {scheduler.name}: {warning}")
         return response
 
-    return await applying.apply(cli, _entries(cli, files), views.outcomes(cli.now_ms()), upsert, dry_run=dry_run)
+    return await applying.apply(
+        cli, _entries(cli, files), views.outcomes(cli.now_ms()), upsert, dry_run=dry_run
+    )
 
 
 async def lint(cli: Cli, files: list[str], *, server: bool) -> int:
     """Report errors and warnings for each schedule and return the exit code."""
     entries = documents.skip_other_resources(_entries(cli, files), "JobScheduler", cli.terminal)
-    problems = {entry.where: str(entry.value) for entry in entries if isinstance(entry.value, ManifestError)}
+    problems = {
+        entry.where: str(entry.value) for entry in entries if isinstance(entry.value, ManifestError)
+    }
     warnings: dict[str, list[str]] = {}
     if server:
         async with cli.admin() as admin:
@@ -59,7 +71,10 @@ async def lint(cli: Cli, files: list[str], *, server: bool) -> int:
 
 
 def _check_offline(
-    cli: Cli, entries: list[Entry[pb.Scheduler]], problems: dict[str, str], warnings: dict[str, list[str]]
+    cli: Cli,
+    entries: list[Entry[pb.Scheduler]],
+    problems: dict[str, str],
+    warnings: dict[str, list[str]],
 ) -> None:
     try:
         from anvilmq_cli.input import cron_rules
@@ -92,12 +107,17 @@ async def _check_on_server(
     except _DEFINITION_ERRORS as error:
         problems[entry.where] = entry.explain(describe_error(error))
         return
-    response = await admin.preview_schedule(pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=100))
+    response = await admin.preview_schedule(
+        pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=100)
+    )
     warnings[entry.where].extend(response.warnings)
 
 
 def _print_report(
-    cli: Cli, entries: list[Entry[pb.Scheduler]], problems: dict[str, str], warnings: dict[str, list[str]]
+    cli: Cli,
+    entries: list[Entry[pb.Scheduler]],
+    problems: dict[str, str],
+    warnings: dict[str, list[str]],
 ) -> None:
     if not cli.printer.format.is_table:
         cli.printer.value(

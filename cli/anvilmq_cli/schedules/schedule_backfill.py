@@ -33,20 +33,36 @@ _COLUMNS: Final = (
 
 
 async def run(
-    cli: Cli, name: str, start: date, end: date | None, *, parallel: int, run_key: str, dry_run: bool, ask: bool
+    cli: Cli,
+    name: str,
+    start: date,
+    end: date | None,
+    *,
+    parallel: int,
+    run_key: str,
+    dry_run: bool,
+    ask: bool,
 ) -> int:
     """Backfill a schedule, print its runs and return the exit code."""
     async with cli.admin() as admin:
-        schedule = (await admin.get_scheduler(GetSchedulerRequest(name=name))).scheduler.spec.schedule
+        schedule = (
+            await admin.get_scheduler(GetSchedulerRequest(name=name))
+        ).scheduler.spec.schedule
         try:
             backfill = Backfill(name, parallel, run_key)
-            runs = await backfilling.plan(admin.preview_schedule, schedule, start, end, cli.now_ms())
+            runs = await backfilling.plan(
+                admin.preview_schedule, schedule, start, end, cli.now_ms()
+            )
         except backfilling.InvalidOption as error:
             raise exits.UsageError(_FLAGS[error.option], error.problem) from error
         if not runs:
             is_bounded = schedule.start_at_ms or schedule.end_at_ms
-            hint = "; check its start and end times with `anvilmq schedule get`" if is_bounded else ""
-            raise exits.CommandExit(exits.FAILED, f"error: {name} has no scheduled times in this range{hint}")
+            hint = (
+                "; check its start and end times with `anvilmq schedule get`" if is_bounded else ""
+            )
+            raise exits.CommandExit(
+                exits.FAILED, f"error: {name} has no scheduled times in this range{hint}"
+            )
         scope = f"{_count(runs)} of {name} from {runs[0].tick_at.isoformat()} to {runs[-1].tick_at.isoformat()}"
         if dry_run or not ask:
             cli.terminal.note(f"{'would start' if dry_run else 'starting'} {scope}")
@@ -60,7 +76,9 @@ async def run(
     return exits.FAILED if any(run.state in _UNSUCCESSFUL for run in runs) else exits.SUCCESS
 
 
-async def _execute(cli: Cli, admin: Admin, backfill: Backfill, planned: list[BackfillRun]) -> list[BackfillRun]:
+async def _execute(
+    cli: Cli, admin: Admin, backfill: Backfill, planned: list[BackfillRun]
+) -> list[BackfillRun]:
     retrier = Retrier(cli.clock, cli.terminal.note)
     waiter = Waiter(admin, cli.clock, retrier, timeout_s=cli.connection.timeout_s)
     progress = Progress(cli.terminal, cli.clock, "backfill", unit="runs", total=len(planned))
@@ -68,18 +86,27 @@ async def _execute(cli: Cli, admin: Admin, backfill: Backfill, planned: list[Bac
     def report(run: BackfillRun) -> None:
         if run.state in _UNSUCCESSFUL:
             outcome = f"run {run.id} for {run.tick_at.isoformat()} {run.state}"
-            cli.terminal.error(f"{outcome}: {tables.one_line(run.message)}" if run.message else outcome)
+            cli.terminal.error(
+                f"{outcome}: {tables.one_line(run.message)}" if run.message else outcome
+            )
         progress.add(1)
 
     try:
         with progress:
             return await backfill.run(
-                planned, lambda request: retrier.call(lambda: admin.trigger_scheduler(request)), waiter.wait, report
+                planned,
+                lambda request: retrier.call(lambda: admin.trigger_scheduler(request)),
+                waiter.wait,
+                report,
             )
     except (errors.AnvilError, asyncio.CancelledError):
         if backfill.started:
             remaining = planned[backfill.started :]
-            later = f", or use --from {remaining[0].tick_at.isoformat()} after that" if remaining else ""
+            later = (
+                f", or use --from {remaining[0].tick_at.isoformat()} after that"
+                if remaining
+                else ""
+            )
             cli.terminal.error(
                 f"stopped after starting {backfill.started} of {_count(planned)}, which are not cancelled. "
                 f"Run the same command within 24 hours to resume{later}."
@@ -103,9 +130,13 @@ def _print_runs(cli: Cli, runs: list[BackfillRun]) -> None:
 
 def _print_summary(cli: Cli, runs: list[BackfillRun]) -> None:
     states = Counter(run.state for run in runs)
-    cli.terminal.note(f"{_count(runs)}: {', '.join(f'{count} {state}' for state, count in sorted(states.items()))}")
+    cli.terminal.note(
+        f"{_count(runs)}: {', '.join(f'{count} {state}' for state, count in sorted(states.items()))}"
+    )
     if existing := sum(run.existing for run in runs):
-        cli.terminal.note(f"an earlier backfill had started {existing} of them; use a new --run-key to repeat those")
+        cli.terminal.note(
+            f"an earlier backfill had started {existing} of them; use a new --run-key to repeat those"
+        )
 
 
 def _as_json(run: BackfillRun) -> dict[str, object]:

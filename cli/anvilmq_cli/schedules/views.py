@@ -19,14 +19,18 @@ def view(now_ms: int, slot_wait: str = "") -> View[pb.Scheduler]:
             Column("WHEN", lambda scheduler: when(scheduler.spec.schedule)),
             Column("ZONE", lambda scheduler: scheduler.spec.schedule.time_zone),
             Column("QUEUE", lambda scheduler: scheduler.spec.job.queue),
-            Column("JOB", lambda scheduler: scheduler.spec.job.name or scheduler.spec.flow.template),
+            Column(
+                "JOB", lambda scheduler: scheduler.spec.job.name or scheduler.spec.flow.template
+            ),
             Column("STATE", state),
             Column("NEXT", lambda scheduler: _until(scheduler.next_tick_at_ms, now_ms)),
             Column("LAST", lambda scheduler: time_text.age(scheduler.last_tick_at_ms, now_ms)),
             Column("RESULT", _result),
             Column("FAILURES", lambda scheduler: str(scheduler.health.consecutive_failures)),
             Column(
-                "LAST SUCCESS", lambda scheduler: time_text.age(scheduler.health.last_success_at_ms, now_ms), wide=True
+                "LAST SUCCESS",
+                lambda scheduler: time_text.age(scheduler.health.last_success_at_ms, now_ms),
+                wide=True,
             ),
             Column("LAST JOB", lambda scheduler: scheduler.last_job_id, wide=True),
             Column(
@@ -51,9 +55,14 @@ def outcomes(now_ms: int) -> View[pb.UpsertSchedulerResponse]:
             Column("NAME", lambda response: response.scheduler.name),
             Column(
                 "OUTCOME",
-                lambda response: proto_values.enum_label(types_pb2.UpsertOutcome, response.outcome).replace("_", " "),
+                lambda response: proto_values.enum_label(
+                    types_pb2.UpsertOutcome, response.outcome
+                ).replace("_", " "),
             ),
-            Column("NEXT", lambda response: time_text.relative(response.scheduler.next_tick_at_ms, now_ms)),
+            Column(
+                "NEXT",
+                lambda response: time_text.relative(response.scheduler.next_tick_at_ms, now_ms),
+            ),
         ),
         details=lambda response: details(response.scheduler, now_ms),
         name=lambda response: response.scheduler.name,
@@ -67,7 +76,12 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
         ("Name", scheduler.name),
         ("Description", spec.description),
         ("State", state(scheduler)),
-        ("Problem", ": ".join(part for part in (scheduler.problem_reason, scheduler.problem_message) if part)),
+        (
+            "Problem",
+            ": ".join(
+                part for part in (scheduler.problem_reason, scheduler.problem_message) if part
+            ),
+        ),
         ("When", when(schedule)),
         ("Time zone", schedule.time_zone),
         ("Start", time_text.relative(schedule.start_at_ms, now_ms)),
@@ -78,21 +92,45 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
         (
             "Last job",
             " ".join(
-                part for part in (scheduler.last_job_id or scheduler.last_flow_id, _last_state(scheduler)) if part
+                part
+                for part in (
+                    scheduler.last_job_id or scheduler.last_flow_id,
+                    _last_state(scheduler),
+                )
+                if part
             ),
         ),
-        ("Last result", ": ".join(part for part in (_last_result(scheduler), health.last_message) if part)),
+        (
+            "Last result",
+            ": ".join(part for part in (_last_result(scheduler), health.last_message) if part),
+        ),
         ("Last success", time_text.relative(health.last_success_at_ms, now_ms)),
-        ("Failures", f"{health.consecutive_failures} in a row" if health.consecutive_failures else ""),
-        ("Waiting", f"no worker serves queue {health.unserved_queue}" if health.unserved_queue else slot_wait),
+        (
+            "Failures",
+            f"{health.consecutive_failures} in a row" if health.consecutive_failures else "",
+        ),
+        (
+            "Waiting",
+            f"no worker serves queue {health.unserved_queue}"
+            if health.unserved_queue
+            else slot_wait,
+        ),
         ("Blocked", job_reasons.describe_blocked(health.blocked)),
         ("Overdue from", time_text.relative(health.overdue_at_ms, now_ms)),
-        ("Runs", f"{scheduler.run_count} of {schedule.limit}" if schedule.limit else str(scheduler.run_count)),
+        (
+            "Runs",
+            f"{scheduler.run_count} of {schedule.limit}"
+            if schedule.limit
+            else str(scheduler.run_count),
+        ),
         ("Skipped", str(scheduler.skipped_count or "")),
         ("Missed", str(scheduler.missed_count or "")),
         ("Concurrency", proto_values.enum_label(pb.ConcurrencyPolicy, spec.concurrency_policy)),
         ("Catch up", _catch_up(spec)),
-        ("Deadline", time_text.exact(spec.starting_deadline_ms) if spec.starting_deadline_ms else ""),
+        (
+            "Deadline",
+            time_text.exact(spec.starting_deadline_ms) if spec.starting_deadline_ms else "",
+        ),
         ("Waiting runs", "only the latest" if spec.latest_waits else ""),
         ("Queue", spec.job.queue),
         ("Job", spec.job.name),
@@ -132,7 +170,9 @@ def _until(at_ms: int, now_ms: int) -> str:
 
 
 def _result(scheduler: pb.Scheduler) -> str:
-    conditions = [name for name in scheduler_conditions(scheduler) if name not in ("cannot_run", "suspended")]
+    conditions = [
+        name for name in scheduler_conditions(scheduler) if name not in ("cannot_run", "suspended")
+    ]
     if conditions and conditions[0] in ("blocked", "no_worker", "overdue"):
         return conditions[0].replace("_", " ")
     return _last_result(scheduler)
@@ -150,4 +190,8 @@ def _last_state(scheduler: pb.Scheduler) -> str:
 
 def _catch_up(spec: pb.SchedulerSpec) -> str:
     word = proto_values.enum_label(pb.CatchUpPolicy, spec.catch_up)
-    return f"{word}, at most {spec.max_catch_up_runs}" if spec.catch_up == pb.CATCH_UP_POLICY_ALL else word
+    return (
+        f"{word}, at most {spec.max_catch_up_runs}"
+        if spec.catch_up == pb.CATCH_UP_POLICY_ALL
+        else word
+    )

@@ -21,39 +21,71 @@ class CeleryFlags(TypedDict):
 
     concurrency: Annotated[
         int | None,
-        option("-c --concurrency N", "Maximum number of tasks to run at once.", min=1, envvar="ANVILMQ_CONCURRENCY"),
+        option(
+            "-c --concurrency N",
+            "Maximum number of tasks to run at once.",
+            min=1,
+            envvar="ANVILMQ_CONCURRENCY",
+        ),
     ]
     pool: Annotated[str | None, option("-P --pool POOL", "prefork, threads or solo.")]
-    hostname: Annotated[str | None, option("-n --hostname NAME", "Node name. Defaults to celery@%h.")]
-    time_limit: Annotated[float | None, option("--time-limit SECONDS", "Default hard time limit.", min=0)]
-    soft_time_limit: Annotated[float | None, option("--soft-time-limit SECONDS", "Default soft time limit.", min=0)]
+    hostname: Annotated[
+        str | None, option("-n --hostname NAME", "Node name. Defaults to celery@%h.")
+    ]
+    time_limit: Annotated[
+        float | None, option("--time-limit SECONDS", "Default hard time limit.", min=0)
+    ]
+    soft_time_limit: Annotated[
+        float | None, option("--soft-time-limit SECONDS", "Default soft time limit.", min=0)
+    ]
     max_tasks_per_child: Annotated[
-        int | None, option("--max-tasks-per-child N", "Replace a process after this many tasks.", min=1)
+        int | None,
+        option("--max-tasks-per-child N", "Replace a process after this many tasks.", min=1),
     ]
     max_memory_per_child: Annotated[
-        int | None, option("--max-memory-per-child KIB", "Replace a process that uses more memory.", min=1_024)
+        int | None,
+        option("--max-memory-per-child KIB", "Replace a process that uses more memory.", min=1_024),
     ]
 
 
 def run(
     cli: Cli,
     *,
-    app: Annotated[str, option("-A --app APP", "The Celery app, as for `celery -A`.", envvar="CELERY_APP")],
+    app: Annotated[
+        str, option("-A --app APP", "The Celery app, as for `celery -A`.", envvar="CELERY_APP")
+    ],
     queues: Annotated[
-        str | None, option("-Q --queues A,B", "Queues to process. Defaults to task_queues.", envvar="ANVILMQ_QUEUES")
+        str | None,
+        option(
+            "-Q --queues A,B",
+            "Queues to process. Defaults to task_queues.",
+            envvar="ANVILMQ_QUEUES",
+        ),
     ] = None,
-    exclude_queues: Annotated[str | None, option("-X --exclude-queues A,B", "Queues to leave out.")] = None,
-    loglevel: Annotated[str, option("-l --loglevel LEVEL", "debug, info, warning or error.")] = "warning",
+    exclude_queues: Annotated[
+        str | None, option("-X --exclude-queues A,B", "Queues to leave out.")
+    ] = None,
+    loglevel: Annotated[
+        str, option("-l --loglevel LEVEL", "debug, info, warning or error.")
+    ] = "warning",
     log_format: Annotated[
         Literal["auto", "text", "json"] | None,
-        option("--log-format FORMAT", "text, json, or auto for text on a terminal. Defaults to the app's setting."),
+        option(
+            "--log-format FORMAT",
+            "text, json, or auto for text on a terminal. Defaults to the app's setting.",
+        ),
     ] = None,
     grace: Annotated[
         str | None,
-        option("--grace DURATION", "Time allowed for graceful shutdown. Unlimited by default.", envvar="ANVILMQ_GRACE"),
+        option(
+            "--grace DURATION",
+            "Time allowed for graceful shutdown. Unlimited by default.",
+            envvar="ANVILMQ_GRACE",
+        ),
     ] = None,
     http: Annotated[
-        str | None, option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081.")
+        str | None,
+        option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
     ] = None,
     **flags: Unpack[CeleryFlags],
 ) -> int:
@@ -73,13 +105,19 @@ def run(
     except ModuleNotFoundError as error:
         from anvilmq_common.install import install_command
 
-        message = f"error: {error.name} is not installed; install it with: {install_command('celery')}"
+        message = (
+            f"error: {error.name} is not installed; install it with: {install_command('celery')}"
+        )
         raise exits.CommandExit(exits.FAILED, message) from error
     if (level := loglevel.lower()) not in _LEVELS:
-        raise exits.UsageError("--loglevel", f"must be one of {', '.join(_LEVELS)}, got {loglevel!r}")
+        raise exits.UsageError(
+            "--loglevel", f"must be one of {', '.join(_LEVELS)}, got {loglevel!r}"
+        )
     if grace is not None:
         times.duration_ms("--grace", grace)  # Only validates it, because the worker takes the text.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))  # PID 1 ignores a signal without a handler.
+    signal.signal(
+        signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS)
+    )  # PID 1 ignores a signal without a handler.
     served = values.split_list("--queues", queues) if queues else None
     excluded = values.split_list("--exclude-queues", exclude_queues) if exclude_queues else None
     try:
@@ -92,7 +130,9 @@ def run(
             handler.addFilter(_omit_task_arguments)
     startup.connect(worker.anvil, cli.resolve_connection())
     address = worker.anvil.client.settings.address
-    cli.terminal.note(f"worker {worker.hostname} running {app} against {address}; press Ctrl-C to stop")
+    cli.terminal.note(
+        f"worker {worker.hostname} running {app} against {address}; press Ctrl-C to stop"
+    )
     return worker.run(grace=grace, http=http)
 
 

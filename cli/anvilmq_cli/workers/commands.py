@@ -25,11 +25,17 @@ def run(
     target: Target,
     *,
     queues: Annotated[
-        str | None, option("--queues A,B", "Queues to process. Defaults to all of the app's queues.")
+        str | None,
+        option("--queues A,B", "Queues to process. Defaults to all of the app's queues."),
     ] = None,
-    concurrency: Annotated[int, option("--concurrency N", "Maximum number of jobs to run at once.", min=1)] = 8,
+    concurrency: Annotated[
+        int, option("--concurrency N", "Maximum number of jobs to run at once.", min=1)
+    ] = 8,
     pool: Annotated[
-        list[str] | None, option("--pool QUEUE=N", "Give a queue its own pool of N concurrent jobs. Can be repeated.")
+        list[str] | None,
+        option(
+            "--pool QUEUE=N", "Give a queue its own pool of N concurrent jobs. Can be repeated."
+        ),
     ] = None,
     prefetch: Annotated[
         int | None,
@@ -40,22 +46,33 @@ def run(
         ),
     ] = None,
     grace: Annotated[
-        str | None, option("--grace DURATION", "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s.")
+        str | None,
+        option(
+            "--grace DURATION",
+            "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s.",
+        ),
     ] = None,
     http: Annotated[
-        str | None, option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081.")
+        str | None,
+        option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
     ] = None,
     name: Annotated[str | None, option("--name NAME", "Name to display in `worker list`.")] = None,
     isolation: Annotated[
         Literal["none", "process"],
-        option("--isolation MODE", "Use `process` to run handlers in child processes, which are killed on a timeout."),
+        option(
+            "--isolation MODE",
+            "Use `process` to run handlers in child processes, which are killed on a timeout.",
+        ),
     ] = "none",
     max_jobs: Annotated[
         int | None, option("--max-jobs N", "Exit gracefully after running this many jobs.", min=1)
     ] = None,
     max_memory: Annotated[
         str | None,
-        option("--max-memory SIZE", "Exit gracefully when resident memory exceeds this size, such as 512Mi."),
+        option(
+            "--max-memory SIZE",
+            "Exit gracefully when resident memory exceeds this size, such as 512Mi.",
+        ),
     ] = None,
     max_hung: Annotated[
         int,
@@ -67,7 +84,10 @@ def run(
     ] = 8,
     log_level: Annotated[
         Literal["debug", "info", "warning", "error"] | None,
-        option("--log-level LEVEL", "debug, info, warning or error. Defaults to the app's setting, or to info."),
+        option(
+            "--log-level LEVEL",
+            "debug, info, warning or error. Defaults to the app's setting, or to info.",
+        ),
     ] = None,
     log_format: Annotated[
         Literal["auto", "text", "json"] | None,
@@ -113,7 +133,9 @@ def run(
 async def list_workers(
     cli: Cli,
     *,
-    queue: Annotated[str | None, option("--queue QUEUE", "Only list workers that process this queue.")] = None,
+    queue: Annotated[
+        str | None, option("--queue QUEUE", "Only list workers that process this queue.")
+    ] = None,
     **flags: Unpack[PageFlags],
 ) -> None:
     """List connected and recently active workers."""
@@ -122,14 +144,18 @@ async def list_workers(
     request = ListWorkersRequest(queue=queue or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(_view(cli.now_ms()))
-        await paging.print_pages(listing, flags, admin.list_workers, request, lambda page: page.workers)
+        await paging.print_pages(
+            listing, flags, admin.list_workers, request, lambda page: page.workers
+        )
 
 
 async def drain(
     cli: Cli,
     worker_id: Annotated[str, argument("ID", "Worker ID.")],
     *,
-    reason: Annotated[str | None, option("--reason TEXT", "Reason to write to the worker's log.")] = None,
+    reason: Annotated[
+        str | None, option("--reason TEXT", "Reason to write to the worker's log.")
+    ] = None,
 ) -> None:
     """Ask a worker to finish its running jobs and exit."""
     from anvilmq_proto.v1.worker_service_pb2 import DrainWorkerRequest
@@ -141,7 +167,9 @@ async def drain(
 
 def _slots(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
-        raise exits.UsageError("--pool", f"pool size must be a positive integer, as in pdf=2, got {text!r}")
+        raise exits.UsageError(
+            "--pool", f"pool size must be a positive integer, as in pdf=2, got {text!r}"
+        )
     return int(text)
 
 
@@ -169,7 +197,11 @@ def _view(now_ms: int) -> View[Worker]:
             Column("CREDIT", lambda worker: str(worker.open_credit), wide=True),
             Column("POD", lambda worker: worker.identity.pod, wide=True),
             Column("NODE", lambda worker: worker.identity.node, wide=True),
-            Column("SDK", lambda worker: f"{worker.identity.sdk} {worker.identity.sdk_version}".strip(), wide=True),
+            Column(
+                "SDK",
+                lambda worker: f"{worker.identity.sdk} {worker.identity.sdk_version}".strip(),
+                wide=True,
+            ),
         ),
         details=lambda _: [],
         name=lambda worker: worker.identity.worker_id,

@@ -14,11 +14,15 @@ def relay(
     target: Target,
     *,
     http: Annotated[
-        str | None, option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081.")
+        str | None,
+        option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
     ] = None,
     log_format: Annotated[
         Literal["auto", "text", "json"] | None,
-        option("--log-format FORMAT", "text, json, or auto for text on a terminal. Defaults to the app's setting."),
+        option(
+            "--log-format FORMAT",
+            "text, json, or auto for text on a terminal. Defaults to the app's setting.",
+        ),
     ] = None,
 ) -> None:
     """Move an app's outbox rows to the broker, without running any jobs.

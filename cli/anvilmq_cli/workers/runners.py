@@ -23,32 +23,50 @@ class WorkerFlags(TypedDict):
 
     job: Annotated[
         list[str] | None,
-        option("--job NAME", "Run only jobs with this name, and release others. Can be repeated. Defaults to all."),
+        option(
+            "--job NAME",
+            "Run only jobs with this name, and release others. Can be repeated. Defaults to all.",
+        ),
     ]
     concurrency: Annotated[
-        int | None, option("--concurrency N", "Maximum number of jobs to run at once. Defaults to 8.", min=1)
+        int | None,
+        option("--concurrency N", "Maximum number of jobs to run at once. Defaults to 8.", min=1),
     ]
     grace: Annotated[
-        str | None, option("--grace DURATION", "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s.")
+        str | None,
+        option(
+            "--grace DURATION",
+            "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s.",
+        ),
     ]
     http: Annotated[
-        str | None, option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081.")
+        str | None,
+        option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
     ]
     name: Annotated[str | None, option("--name NAME", "Name to display in `worker list`.")]
     log_format: Annotated[
         Literal["auto", "text", "json"] | None,
-        option("--log-format FORMAT", "text, json, or auto for text on a terminal. Defaults to auto."),
+        option(
+            "--log-format FORMAT", "text, json, or auto for text on a terminal. Defaults to auto."
+        ),
     ]
 
 
 def exec_command(
     cli: Cli,
-    command: Annotated[list[str], argument("-- COMMAND...", "The program to run, and its arguments.")],
+    command: Annotated[
+        list[str], argument("-- COMMAND...", "The program to run, and its arguments.")
+    ],
     *,
     queues: Queues,
     permanent_exit_code: Annotated[
         list[int] | None,
-        option("--permanent-exit-code N", "Do not retry after this exit code. Can be repeated.", min=1, max=255),
+        option(
+            "--permanent-exit-code N",
+            "Do not retry after this exit code. Can be repeated.",
+            min=1,
+            max=255,
+        ),
     ] = None,
     **flags: Unpack[WorkerFlags],
 ) -> int:
@@ -87,13 +105,20 @@ def http_command(
         ),
     ] = None,
     method: Annotated[
-        Literal["POST", "PUT", "PATCH", "DELETE", "GET"], option("--method METHOD", "POST, PUT, PATCH, DELETE or GET.")
+        Literal["POST", "PUT", "PATCH", "DELETE", "GET"],
+        option("--method METHOD", "POST, PUT, PATCH, DELETE or GET."),
     ] = "POST",
     retry_status: Annotated[
-        list[int] | None, option("--retry-status N", "Also retry after this status. Can be repeated.", min=300, max=499)
+        list[int] | None,
+        option(
+            "--retry-status N", "Also retry after this status. Can be repeated.", min=300, max=499
+        ),
     ] = None,
     request_timeout: Annotated[
-        str | None, option("--request-timeout DURATION", "Fail an attempt whose request takes longer than this.")
+        str | None,
+        option(
+            "--request-timeout DURATION", "Fail an attempt whose request takes longer than this."
+        ),
     ] = None,
     **flags: Unpack[WorkerFlags],
 ) -> int:
@@ -112,7 +137,9 @@ def http_command(
     except ModuleNotFoundError as error:
         from anvilmq_common.install import missing_dependency
 
-        raise exits.CommandExit(exits.FAILED, f"error: {missing_dependency(error, 'http')}") from error
+        raise exits.CommandExit(
+            exits.FAILED, f"error: {missing_dependency(error, 'http')}"
+        ) from error
     try:
         check_url(target)
     except ValueError as error:
@@ -123,15 +150,17 @@ def http_command(
             check_header(name, value)
     except ValueError as error:
         raise exits.UsageError("--header", str(error)) from error
-    # The handler calls `hold` to pause a queue after a 429. That lambda can use `app` although it is created below,
-    # because no job runs before then.
+    # The handler calls `hold` to pause a queue after a 429. That lambda can use `app` although it
+    # is created below, because no job runs before then.
     handler: HttpHandler = HttpHandler(
         target,
         lambda: headers,
         hold=lambda queue, duration: app.queue(queue).rate_limit_for(duration),
         method=method,
         retry_statuses=retry_status or (),
-        timeout_s=times.duration_ms("--request-timeout", request_timeout) / 1_000 if request_timeout else None,
+        timeout_s=times.duration_ms("--request-timeout", request_timeout) / 1_000
+        if request_timeout
+        else None,
     )
     app: Anvil = _create_app(handler.run, queues, flags)
     app.on_shutdown(handler.close)
@@ -166,7 +195,12 @@ def _create_app(handler: Handler, queues: str, flags: WorkerFlags) -> Anvil:
 
     served, names = values.split_list("--queues", queues), flags["job"] or []
     for flag, texts, is_valid, rule in (
-        ("--queues", served, is_queue_name, "use up to 128 letters, digits and the characters _ . : -"),
+        (
+            "--queues",
+            served,
+            is_queue_name,
+            "use up to 128 letters, digits and the characters _ . : -",
+        ),
         ("--job", names, is_job_name, "use 1 to 128 bytes without control characters"),
     ):
         if invalid := [text for text in texts if not is_valid(text)]:

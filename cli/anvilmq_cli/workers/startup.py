@@ -45,8 +45,8 @@ def run_worker(
     log_format: worker_logs.LogFormat | None,
 ) -> int:
     """Run a worker until it is stopped, and return the exit code."""
-    # In a container this is PID 1, which ignores SIGTERM unless it has a handler. Install one now so that a pod deleted
-    # during a slow import still exits. `Worker.run` replaces it.
+    # In a container this is PID 1, which ignores SIGTERM unless it has a handler. Install one now
+    # so that a pod deleted during a slow import still exits. `Worker.run` replaces it.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))
     if grace is not None:
         times.duration_ms("--grace", grace)
@@ -111,7 +111,9 @@ def load_app(target: str) -> Anvil:
 def import_app(target: str) -> Anvil:
     module_name, separator, name = target.partition(":")
     if not module_name or not separator or not name:
-        raise exits.UsageError("MODULE:APP", f"expected an import path such as shop.jobs:app, got {target!r}")
+        raise exits.UsageError(
+            "MODULE:APP", f"expected an import path such as shop.jobs:app, got {target!r}"
+        )
     module = _import(module_name)
     app = getattr(module, name, None)
     if isinstance(app, Anvil):
@@ -130,7 +132,9 @@ def _import(module_name: str) -> ModuleType:
         return importlib.import_module(module_name)
     except ModuleNotFoundError as error:
         if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
-            raise exits.CommandExit(exits.FAILED, _format_import_error(module_name, error)) from error
+            raise exits.CommandExit(
+                exits.FAILED, _format_import_error(module_name, error)
+            ) from error
         raise exits.UsageError(
             "MODULE:APP", f"module {error.name!r} not found in {cwd} or in the installed packages"
         ) from error
@@ -141,6 +145,10 @@ def _import(module_name: str) -> ModuleType:
 def _format_import_error(module_name: str, error: Exception) -> str:
     """Format an import failure, omitting stack frames from the CLI and importlib."""
     frames = traceback.extract_tb(error.__traceback__)
-    user_frames = [frame for frame in frames if "importlib" not in frame.filename and frame.filename != __file__]
+    user_frames = [
+        frame
+        for frame in frames
+        if "importlib" not in frame.filename and frame.filename != __file__
+    ]
     lines = [*traceback.format_list(user_frames), *traceback.format_exception_only(error)]
     return f"error: {module_name} cannot be imported:\n{''.join(lines)}".rstrip()

@@ -25,14 +25,17 @@ _STANDARD_FIELDS: Final = frozenset({*vars(logging.makeLogRecord({})), "message"
 
 
 @contextlib.contextmanager
-def configured(stream: TextIO, level: LogLevel | None, log_format: LogFormat | None) -> Iterator[None]:
+def configured(
+    stream: TextIO, level: LogLevel | None, log_format: LogFormat | None
+) -> Iterator[None]:
     """Configure logging around the app's import. Flags override the app's configuration, which overrides the default."""
     handler = logging.StreamHandler(stream)
     is_text = stream.isatty() if log_format in (None, "auto") else log_format == "text"
     handler.setFormatter(PlainLines() if is_text else JsonLines())
     root = logging.getLogger()
     root.setLevel((level or "info").upper())
-    # The root logger has no handler during the import, because `logging.basicConfig` would then do nothing.
+    # The root logger has no handler during the import, because `logging.basicConfig` would then do
+    # nothing.
     last_resort, logging.lastResort = logging.lastResort, handler
     try:
         yield
@@ -72,10 +75,18 @@ class JsonLines(logging.Formatter):
         elif record.exc_text:
             line["stack"] = record.exc_text
         # File names can contain lone surrogates, which UTF-8 cannot encode.
-        line |= {name: text.encode(errors="replace").decode() for name, text in line.items() if isinstance(text, str)}
+        line |= {
+            name: text.encode(errors="replace").decode()
+            for name, text in line.items()
+            if isinstance(text, str)
+        }
         try:
             return msgspec.json.encode(line, enc_hook=str).decode()
-        except (TypeError, ValueError, RecursionError):  # An extra field has a key or a string that JSON cannot hold.
+        except (
+            TypeError,
+            ValueError,
+            RecursionError,
+        ):  # An extra field has a key or a string that JSON cannot hold.
             return json.dumps({name: str(value) for name, value in line.items()})
 
 

@@ -20,14 +20,21 @@ from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, Schedule
 from anvilmq_proto.v1.types_pb2 import JobState
 
-_LABELS: Final = {"start": "From", "end": "Until", "parallel": "Runs at a time", "run_key": "Run key"}
+_LABELS: Final = {
+    "start": "From",
+    "end": "Until",
+    "parallel": "Runs at a time",
+    "run_key": "Run key",
+}
 _WAIT_MS: Final = 1_000
 
 
 class _Operation:
     template = "backfill.html"
 
-    def __init__(self, name: str, runs: list[backfilling.BackfillRun], parallel: int, run_key: str) -> None:
+    def __init__(
+        self, name: str, runs: list[backfilling.BackfillRun], parallel: int, run_key: str
+    ) -> None:
         self.id = secrets.token_hex(16)
         self.name, self.runs, self.parallel = name, runs, parallel
         self.confirmed, self.error = False, ""
@@ -57,7 +64,9 @@ class _Operation:
     async def _collect_runs(self, admin: Admin) -> None:
         outcomes = await asyncio.gather(*(_outcome(admin, job_id) for job_id in self.unfinished))
         self.outcomes.update(filter(None, outcomes))
-        self.unfinished = [job_id for job_id, outcome in zip(self.unfinished, outcomes, strict=True) if not outcome]
+        self.unfinished = [
+            job_id for job_id, outcome in zip(self.unfinished, outcomes, strict=True) if not outcome
+        ]
 
 
 async def _outcome(admin: Admin, job_id: str) -> str:
@@ -70,7 +79,9 @@ async def _outcome(admin: Admin, job_id: str) -> str:
 
 
 async def show_form(context: Context) -> Response:
-    return context.render("backfill.html", operation=None, schedule=await _schedule(context), labels=_LABELS)
+    return context.render(
+        "backfill.html", operation=None, schedule=await _schedule(context), labels=_LABELS
+    )
 
 
 async def preview(context: Context) -> Response:
@@ -80,9 +91,13 @@ async def preview(context: Context) -> Response:
         end = datetime.fromisoformat(form["end"]) if form.get("end") else None
         parallel = int(form.get("parallel", "1"))
     except ValueError:
-        raise HTTPException(400, "Enter times such as 2030-01-31T09:30, and a whole number of runs.") from None
+        raise HTTPException(
+            400, "Enter times such as 2030-01-31T09:30, and a whole number of runs."
+        ) from None
     try:
-        runs = await backfilling.plan(context.admin.preview_schedule, schedule, start, end, context.info.now_at_ms)
+        runs = await backfilling.plan(
+            context.admin.preview_schedule, schedule, start, end, context.info.now_at_ms
+        )
         operation = _Operation(context.param("name"), runs, parallel, form.get("run_key", ""))
     except backfilling.InvalidOption as error:
         raise HTTPException(400, f"{_LABELS[error.option]}: {error.problem}.") from None
@@ -92,4 +107,6 @@ async def preview(context: Context) -> Response:
 
 
 async def _schedule(context: Context) -> Schedule:
-    return (await context.admin.get_scheduler(GetSchedulerRequest(name=context.param("name")))).scheduler.spec.schedule
+    return (
+        await context.admin.get_scheduler(GetSchedulerRequest(name=context.param("name")))
+    ).scheduler.spec.schedule

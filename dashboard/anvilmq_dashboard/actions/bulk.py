@@ -1,7 +1,8 @@
 """Actions on everything that matches a filter.
 
-An operation counts the matches, waits for confirmation and then applies the action. Each HTTP request processes one
-page. The browser sends the next request, so it can show progress, and closing the dialog stops the operation.
+An operation counts the matches, waits for confirmation and then applies the action. Each HTTP
+request processes one page. The browser sends the next request, so it can show progress, and closing
+the dialog stops the operation.
 """
 
 from __future__ import annotations
@@ -42,7 +43,11 @@ class _PausePages:
         self._dry_run = dry_run
         self._pause = context.choice("verb", {"pause": True, "resume": False})
         self._action = single.ACTIONS[f"{context.param('verb')}-{context.param('subject')}"]
-        self._request = filters.queues(context) if context.param("subject") == "queue" else filters.groups(context)
+        self._request = (
+            filters.queues(context)
+            if context.param("subject") == "queue"
+            else filters.groups(context)
+        )
         self.result = ActionResult()
         self.more = True
 
@@ -55,7 +60,9 @@ class _PausePages:
                 self.result = replace(self.result, changed=self.result.changed + 1)
             except errors.OwnedByCrd as error:
                 self.result = replace(
-                    self.result, skipped=self.result.skipped + 1, skip_reasons={error.reason: error.message}
+                    self.result,
+                    skipped=self.result.skipped + 1,
+                    skip_reasons={error.reason: error.message},
                 )
         self._request.page_token, self.more = next_page, bool(next_page)
 
@@ -63,10 +70,14 @@ class _PausePages:
         if isinstance(self._request, queue_api.ListQueuesRequest):
             queues = await admin.list_queues(self._request)
             names = [queue.queue for queue in queues.queues if queue.config.paused != self._pause]
-            return [name for name in names if self._context.can("admin", name)], queues.next_page_token
+            return [
+                name for name in names if self._context.can("admin", name)
+            ], queues.next_page_token
         groups = await admin.list_groups(self._request)
         names = [
-            group.group_id for group in groups.groups if bool(group.paused or group.halted_by_job_id) != self._pause
+            group.group_id
+            for group in groups.groups
+            if bool(group.paused or group.halted_by_job_id) != self._pause
         ]
         return names, groups.next_page_token
 
@@ -77,7 +88,9 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
         raise HTTPException(400, "Bulk actions do not support search. Filter by job name instead.")
     # Jobs that are added while the user reads the count must not be affected.
     job_filter.created_before_at_ms = context.info.now_at_ms + 1
-    request = context.choice("verb", _JOB_REQUESTS)(filter=job_filter, all_queues=not job_filter.queue)
+    request = context.choice("verb", _JOB_REQUESTS)(
+        filter=job_filter, all_queues=not job_filter.queue
+    )
     if isinstance(request, job_api.CancelJobsRequest):
         request.reason = single.audit_reason(context, "Cancelled")
     can_skip = "compensated_retries" in context.info.features
@@ -87,7 +100,11 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
 
 
 _Pages = ActionPages | _PausePages
-_SUBJECTS: Final[dict[str, Callable[..., _Pages]]] = {"job": _job_pages, "queue": _PausePages, "group": _PausePages}
+_SUBJECTS: Final[dict[str, Callable[..., _Pages]]] = {
+    "job": _job_pages,
+    "queue": _PausePages,
+    "group": _PausePages,
+}
 
 
 class Operation(Protocol):
@@ -147,6 +164,8 @@ def begin(context: Context, operation: Operation) -> Response:
 async def advance(context: Context) -> Response:
     operation: Operation | None = context.session.operations.get(context.param("id"))
     if operation is None:
-        raise HTTPException(404, "This operation has expired. Start it again to process the remaining items.")
+        raise HTTPException(
+            404, "This operation has expired. Start it again to process the remaining items."
+        )
     await operation.advance(context.admin, confirmed=bool(context.param("confirmed")))
     return context.render(operation.template, operation=operation)

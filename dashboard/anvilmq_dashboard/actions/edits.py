@@ -30,8 +30,15 @@ _LIMITS: Final = {
 
 
 async def show_form(context: Context) -> Response:
-    forms = {"queue": _limits_form, "job": _payload_form, "signal": _signal_form, "message": _signal_form}
-    return await context.choice("subject", {**forms, "approval": _approval_form, "done": _done_form})(context)
+    forms = {
+        "queue": _limits_form,
+        "job": _payload_form,
+        "signal": _signal_form,
+        "message": _signal_form,
+    }
+    return await context.choice(
+        "subject", {**forms, "approval": _approval_form, "done": _done_form}
+    )(context)
 
 
 async def _done_form(context: Context) -> Response:
@@ -39,37 +46,56 @@ async def _done_form(context: Context) -> Response:
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
     effect, other_failed = await retries.plan_done(context, job)
     path = await step_path(context, job, {})
-    return context.render("edit_done.html", job=job, path=path, effect=effect, other_failed=other_failed)
+    return context.render(
+        "edit_done.html", job=job, path=path, effect=effect, other_failed=other_failed
+    )
 
 
 async def _approval_form(context: Context) -> Response:
-    request = flow_api.ListApprovalsRequest(job_id=context.param("id"), include_data=True, page_size=1)
+    request = flow_api.ListApprovalsRequest(
+        job_id=context.param("id"), include_data=True, page_size=1
+    )
     if not (approvals := (await context.admin.list_approvals(request)).approvals):
         raise HTTPException(409, "This step is no longer waiting for a decision.")
     return context.render("edit_approval.html", approval=approvals[0])
 
 
 async def _limits_form(context: Context) -> Response:
-    queue = (await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))).queue
+    queue = (
+        await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))
+    ).queue
     return context.render("edit_queue.html", queue=queue, limits=_LIMITS)
 
 
 async def _signal_form(context: Context) -> Response:
     # The form carries the message's ID, so submitting it twice sends one message.
-    fields = {"kind": context.param("subject"), "signal": context.param("signal"), "message_id": secrets.token_hex(12)}
+    fields = {
+        "kind": context.param("subject"),
+        "signal": context.param("signal"),
+        "message_id": secrets.token_hex(12),
+    }
     return context.render("edit_signal.html", job_id=context.param("id"), **fields)
 
 
 async def _payload_form(context: Context) -> Response:
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
     if job.content_type != "application/json" or len(job.data) > MAX_EDITABLE_BYTES:
-        raise HTTPException(409, "Only JSON payloads of up to 256 KiB can be edited here. Use `anvilmq job edit`.")
+        raise HTTPException(
+            409, "Only JSON payloads of up to 256 KiB can be edited here. Use `anvilmq job edit`."
+        )
     return context.render("edit_job.html", job=job, payload=job.data.decode(errors="replace"))
 
 
 async def save(context: Context) -> Response:
-    actions = {"queue": _save_limits, "job": _save_payload, "signal": _send_signal, "message": _send_signal}
-    apply = context.choice("subject", {**actions, "approval": _decide, "rejection": _decide, "done": _mark_done})
+    actions = {
+        "queue": _save_limits,
+        "job": _save_payload,
+        "signal": _send_signal,
+        "message": _send_signal,
+    }
+    apply = context.choice(
+        "subject", {**actions, "approval": _decide, "rejection": _decide, "done": _mark_done}
+    )
     return context.render("done.html", message=await apply(context, dict(await context.form())))
 
 
@@ -84,7 +110,9 @@ async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
         max_jobs=numbers["max_jobs"],
         group_concurrency=numbers["group_concurrency"],
         rate_limit=types.RateLimit(
-            max=numbers["rate"], window_ms=window_ms if numbers["rate"] else 0, strict=form.get("mode") == "strict"
+            max=numbers["rate"],
+            window_ms=window_ms if numbers["rate"] else 0,
+            strict=form.get("mode") == "strict",
         ),
     )
     revision = _whole_number(form, "revision", "The revision")
@@ -99,7 +127,11 @@ async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
     job_id = context.param("id")
     data = _json(form, "payload")
     revision = _whole_number(form, "revision", "The revision")
-    job = (await context.admin.update_job(job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision))).job
+    job = (
+        await context.admin.update_job(
+            job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision)
+        )
+    ).job
     if not job.finished_at_ms:
         return "Saved the payload."
     return f"Saved the payload. {await retries.retry_job(context, job_id)}"
@@ -107,7 +139,9 @@ async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
 
 async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
     name = form.get("signal", "")
-    request = job_api.SignalJobRequest(job_id=context.param("id"), name=name, value=_json(form, "value"))
+    request = job_api.SignalJobRequest(
+        job_id=context.param("id"), name=name, value=_json(form, "value")
+    )
     if (kind := context.param("subject")) == "message":
         request.message_id = form.get("message_id") or secrets.token_hex(12)
     if (await context.admin.signal_job(request)).late:
@@ -116,7 +150,9 @@ async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _decide(context: Context, form: Mapping[str, str]) -> str:
-    since_ms = _whole_number({"since": context.param("since")}, "since", "The start time", digits=15)
+    since_ms = _whole_number(
+        {"since": context.param("since")}, "since", "The start time", digits=15
+    )
     request = flow_api.DecideApprovalRequest(job_id=context.param("id"), if_started_at_ms=since_ms)
     if context.param("subject") == "approval":
         request.approve_json = _json(form, "value").decode()
@@ -134,8 +170,12 @@ async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
     others = [name.removeprefix("also-") for name in form if name.startswith("also-")]
     result_json = _json(form, "result").decode() if form.get("result", "").strip() else ""
     if others and result_json:
-        raise HTTPException(400, "A result applies to a single step. Clear the result, or the other steps.")
-    return await retries.mark_done(context, context.param("flow"), [context.param("id"), *others], result_json)
+        raise HTTPException(
+            400, "A result applies to a single step. Clear the result, or the other steps."
+        )
+    return await retries.mark_done(
+        context, context.param("flow"), [context.param("id"), *others], result_json
+    )
 
 
 def _json(form: Mapping[str, str], name: str) -> bytes:
@@ -150,5 +190,7 @@ def _json(form: Mapping[str, str], name: str) -> bytes:
 def _whole_number(form: Mapping[str, str], name: str, label: str, digits: int = 9) -> int:
     text = form.get(name, "").strip()
     if not (text.isascii() and text.isdecimal() and len(text) <= digits):
-        raise HTTPException(400, f"{label} must be a whole number of up to {digits} digits, got {text!r}.")
+        raise HTTPException(
+            400, f"{label} must be a whole number of up to {digits} digits, got {text!r}."
+        )
     return int(text)

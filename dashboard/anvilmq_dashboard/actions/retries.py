@@ -18,13 +18,17 @@ _MAX_CHOICES: Final = 200
 _RETRY_FROM: Final = "retry from"
 
 
-async def send_job_retry(context: Context, request: job_api.RetryJobRequest) -> job_api.RetryJobResponse:
+async def send_job_retry(
+    context: Context, request: job_api.RetryJobRequest
+) -> job_api.RetryJobResponse:
     """Retry a job. Raises FailedPrecondition instead if the retry would need files from a deleted workspace."""
     await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
     return await context.admin.retry_job(request)
 
 
-async def _send_flow_retry(context: Context, request: flow_api.RetryFlowRequest) -> flow_api.RetryFlowResponse:
+async def _send_flow_retry(
+    context: Context, request: flow_api.RetryFlowRequest
+) -> flow_api.RetryFlowResponse:
     """Retry a flow. Raises FailedPrecondition instead if the retry would need files from a deleted workspace."""
     await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
     return await context.admin.retry_flow(request)
@@ -34,7 +38,8 @@ def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
     """Return the sentences to append to the confirmation of a retry, each with a leading space.
 
     Args:
-        later_steps: The steps that ran after the failure that is being retried. The retry does not undo their effects.
+        later_steps: The steps that ran after the failure that is being retried. The retry does not
+            undo their effects.
         others: The broker's other warnings.
     """
     return formats.later_steps(later_steps) + "".join(f" Warning: {text}." for text in others)
@@ -48,7 +53,9 @@ async def retry_job(context: Context, job_id: str) -> str:
 
 async def restart_job(context: Context, job_id: str) -> str:
     """Retry a job without its saved steps and with its attempts reset. Return the confirmation with any warnings."""
-    response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True))
+    response = await send_job_retry(
+        context, job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True)
+    )
     return f"The job will run again from its first step.{warnings(response.later_steps, response.warnings)}"
 
 
@@ -65,9 +72,7 @@ async def redrive_job(context: Context, job_id: str) -> str:
 async def retry_flow(context: Context, flow_id: str) -> str:
     """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from the broker."""
     response = await _send_flow_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
-    return (
-        f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
-    )
+    return f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
 
 
 async def retry_step(context: Context, job_id: str) -> str:
@@ -103,7 +108,9 @@ async def describe_flow_retry(context: Context) -> str:
     if not has_steps:
         counts = flow.counts
         return f"{formats.plural(counts.failed + counts.cancelled, 'failed or cancelled job')} will run again."
-    rule = "The failed steps and every step after them will run again. Other steps keep their results."
+    rule = (
+        "The failed steps and every step after them will run again. Other steps keep their results."
+    )
     return rule + await _preview_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
 
 
@@ -113,7 +120,9 @@ async def describe_step_retry(context: Context) -> str:
     return rule + await _preview_retry(context, job_api.RetryJobRequest(job_id=context.param("id")))
 
 
-async def _preview_retry(context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest) -> str:
+async def _preview_retry(
+    context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
+) -> str:
     """Return sentences that name the steps that a retry would run, or say why it would be refused.
 
     The text starts with a space, so that it can be appended to another sentence. It is empty if the
@@ -139,7 +148,9 @@ def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
     if not steps:
         return " No step will run."
     text = f" These steps will run: {retry_plans.list_names([retry_plans.name_of(step) for step in steps])}."
-    if completed := [retry_plans.name_of(step) for step in steps if retry_plans.has_completed(step)]:
+    if completed := [
+        retry_plans.name_of(step) for step in steps if retry_plans.has_completed(step)
+    ]:
         text += f" These have completed before: {retry_plans.list_names(completed)}."
     return f"{text} A step is skipped if its condition is not met."
 
@@ -148,16 +159,21 @@ async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_a
     """Preview marking one step as done. Both results are empty if the broker cannot preview it or would refuse it.
 
     Returns:
-        Sentences that name the steps that would run, and the other failed steps that can be marked as done too.
+        Sentences that name the steps that would run, and the other failed steps that can be marked
+        as done too.
     """
     if retry_plans.FEATURE not in context.info.features:
         return "", []
     # Marking a step as done can also replace a result that was lost, and for that, the broker
     # requires a new result. Its value does not affect the preview, so always send "null".
-    request = flow_api.RetryFlowRequest(flow_id=step.flow_id, done_step=step.job_id, done_result_json="null")
+    request = flow_api.RetryFlowRequest(
+        flow_id=step.flow_id, done_step=step.job_id, done_result_json="null"
+    )
     # If the retry is rejected, submitting the form shows the reason.
     with suppress(errors.FailedPrecondition):
         steps = retry_plans.steps_to_run(await retry_plans.fetch(context.admin, request))
-        failed = [other for other in steps if other.state == types.JOB_STATE_FAILED and other.can_be_done]
+        failed = [
+            other for other in steps if other.state == types.JOB_STATE_FAILED and other.can_be_done
+        ]
         return describe_steps(steps), failed[:_MAX_CHOICES]
     return "", []

@@ -40,7 +40,10 @@ class Field(NamedTuple):
     def choices(self) -> dict[str, str]:
         """The label of each allowed value."""
         allowed = self.parameter.enum_json or (["true", "false"] if self.type == "boolean" else [])
-        return {self.to_text(value): json.loads(value) if self.type == "string" else value for value in allowed}
+        return {
+            self.to_text(value): json.loads(value) if self.type == "string" else value
+            for value in allowed
+        }
 
     @property
     def is_text(self) -> bool:
@@ -72,7 +75,9 @@ async def show_form(context: Context) -> Response:
     notice = ""
     time_notice = ""
     if flow_id := context.param("flow"):
-        flow = await context.admin.get_flow(flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
+        flow = await context.admin.get_flow(
+            flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True)
+        )
         # `split` turns a JSON object into the JSON text of each value, by name. A run records the
         # parameters that it was given, and, since release 0.6, the defaults that it used.
         defaults = run_parameters.split(flow.defaults_json)
@@ -81,10 +86,13 @@ async def show_form(context: Context) -> Response:
         if fields and not flow.parameters_json:
             notice = "The parameters of that run were not recorded, so these are the defaults."
         else:
-            notice = _describe_changes(fields, earlier, defaults, is_recorded=bool(flow.defaults_json))
+            notice = _describe_changes(
+                fields, earlier, defaults, is_recorded=bool(flow.defaults_json)
+            )
         time_inputs, time_notice = await _repeat_time(context, flow)
     form = {
-        field.name: field.to_text(earlier.get(field.parameter.name, field.parameter.default_json)) for field in fields
+        field.name: field.to_text(earlier.get(field.parameter.name, field.parameter.default_json))
+        for field in fields
     }
     form["run_key"] = _new_run_key()  # An idempotency key, so that submitting twice starts one run.
     return _render(context, fields, form | time_inputs, notice=notice, time_notice=time_notice)
@@ -113,10 +121,13 @@ def _render(
     )
 
 
-async def _repeat_time(context: Context, flow: flow_api.GetFlowResponse) -> tuple[dict[str, str], str]:
+async def _repeat_time(
+    context: Context, flow: flow_api.GetFlowResponse
+) -> tuple[dict[str, str], str]:
     """Return the form inputs that give a new run the same logical time as an earlier one, and a notice about them.
 
-    That is the time that steps see as `$(run.time)` and `$(run.date)`, and not the time at which the run starts.
+    That is the time that steps see as `$(run.time)` and `$(run.date)`, and not the time at which
+    the run starts.
     """
     run_time = flow.run_time
     if not run_time.at_ms:
@@ -129,7 +140,10 @@ async def _repeat_time(context: Context, flow: flow_api.GetFlowResponse) -> tupl
     precision = "milliseconds" if local.microsecond else "seconds"
     inputs = {"at": local.isoformat(timespec=precision), "time_zone": run_time.time_zone}
     date = run_time.date or local.date().isoformat()
-    return inputs, f"That run was for {date}, and so is the new one unless you change its time.{warning}"
+    return (
+        inputs,
+        f"That run was for {date}, and so is the new one unless you change its time.{warning}",
+    )
 
 
 async def _scheduler_zone(context: Context, name: str) -> str:
@@ -150,12 +164,16 @@ def _run_time_ms(text: str, time_zone: str) -> int:
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
-        raise run_times.InvalidOption("at", "enter a date or a time, such as 2030-01-31 or 2030-01-31T09:30") from None
+        raise run_times.InvalidOption(
+            "at", "enter a date or a time, such as 2030-01-31 or 2030-01-31T09:30"
+        ) from None
     has_time_of_day = len(text) > len("YYYY-MM-DD")
     return run_times.to_request_ms(at if has_time_of_day else at.date(), time_zone)
 
 
-def _describe_changes(fields: list[Field], used: dict[str, str], defaults: dict[str, str], *, is_recorded: bool) -> str:
+def _describe_changes(
+    fields: list[Field], used: dict[str, str], defaults: dict[str, str], *, is_recorded: bool
+) -> str:
     """Explain how a template's parameters differ from those of an earlier run."""
     current = {field.parameter.name: field.parameter.default_json for field in fields}
     changed = [
@@ -163,11 +181,17 @@ def _describe_changes(fields: list[Field], used: dict[str, str], defaults: dict[
         for name, value in defaults.items()
         if name in current and json.loads(value) != json.loads(current[name] or "null")
     ]
-    missing = "That run did not have these parameters" if is_recorded else "That run did not record these parameters"
+    missing = (
+        "That run did not have these parameters"
+        if is_recorded
+        else "That run did not record these parameters"
+    )
     lists = {
         "The form has the values of that run, but these defaults have changed since": changed,
         f"{missing}, so any defaults are the current ones": sorted(current.keys() - used.keys()),
-        "The template no longer has these parameters of that run": sorted(used.keys() - current.keys()),
+        "The template no longer has these parameters of that run": sorted(
+            used.keys() - current.keys()
+        ),
     }
     return " ".join(f"{text}: {', '.join(names)}." for text, names in lists.items() if names)
 
@@ -181,7 +205,8 @@ async def start(context: Context) -> Response:
     notice = ""
     for field in fields:
         try:
-            # A parameter that was added after the form was opened has no input, and gets its default.
+            # A parameter that was added after the form was opened has no input, and gets its
+            # default.
             text = form.setdefault(field.name, field.to_text(field.parameter.default_json))
             values[field.parameter.name] = field.to_json(text)
         except ValueError as error:
@@ -200,7 +225,9 @@ async def start(context: Context) -> Response:
             time_zone=time_zone,
         )
         try:
-            return RedirectResponse(f"/flows/{(await context.admin.run_flow_template(request)).flow_id}", 303)
+            return RedirectResponse(
+                f"/flows/{(await context.admin.run_flow_template(request)).flow_id}", 303
+            )
         except errors.AlreadyExists:
             notice = "This form has already started a run with other values. Submit it again to start another run."
             form["run_key"] = _new_run_key()
@@ -211,7 +238,9 @@ async def start(context: Context) -> Response:
             if name in values:
                 problems[f"param-{name}"] = error.message.removeprefix("parameters_json: ")
             elif request_field in _TIME_INPUTS:
-                problems[_TIME_INPUTS[request_field]] = error.message.removeprefix(f"{request_field}: ")
+                problems[_TIME_INPUTS[request_field]] = error.message.removeprefix(
+                    f"{request_field}: "
+                )
             else:
                 raise
     return _render(context, fields, form, problems=problems, notice=notice, status=400)
@@ -223,5 +252,7 @@ def _new_run_key() -> str:
 
 
 async def _fields(context: Context) -> list[Field]:
-    response = await context.admin.get_flow_template(template_api.GetFlowTemplateRequest(name=context.param("name")))
+    response = await context.admin.get_flow_template(
+        template_api.GetFlowTemplateRequest(name=context.param("name"))
+    )
     return [Field(parameter) for parameter in response.template.parameters]

@@ -25,7 +25,9 @@ async def perform(context: Context) -> Response:
     action = context.choice("action", ACTIONS)
     if action.describe and not context.param("confirmed"):
         verb, subject = context.param("action").split("-")
-        return context.render("confirm.html", verb=verb, subject=subject, effect=await action.describe(context))
+        return context.render(
+            "confirm.html", verb=verb, subject=subject, effect=await action.describe(context)
+        )
     return context.render("done.html", message=await action.run(context, context.param("id")))
 
 
@@ -53,7 +55,9 @@ async def _cancel_job(context: Context, job_id: str) -> str:
 
 async def _stop_job(context: Context, job_id: str) -> str:
     reason = audit_reason(context, "Cancelled")
-    await context.admin.cancel_job(job_api.CancelJobRequest(job_id=job_id, reason=reason, force=True))
+    await context.admin.cancel_job(
+        job_api.CancelJobRequest(job_id=job_id, reason=reason, force=True)
+    )
     return "Cancelled the job without waiting for its compensation or clean-up."
 
 
@@ -63,7 +67,9 @@ async def _delete_job(context: Context, job_id: str) -> str:
 
 
 async def _approve_step(context: Context, job_id: str) -> str:
-    await context.admin.signal_job(job_api.SignalJobRequest(job_id=job_id, name=context.param("signal")))
+    await context.admin.signal_job(
+        job_api.SignalJobRequest(job_id=job_id, name=context.param("signal"))
+    )
     return f"Approved {context.param('signal')}."
 
 
@@ -71,18 +77,26 @@ async def _cancel_flow(context: Context, flow_id: str) -> str:
     response = await context.admin.cancel_flow(
         flow_api.CancelFlowRequest(flow_id=flow_id, reason=audit_reason(context, "Cancelled"))
     )
-    stopping = f" Asked workers to stop {response.signalled_count:,} more." if response.signalled_count else ""
+    stopping = (
+        f" Asked workers to stop {response.signalled_count:,} more."
+        if response.signalled_count
+        else ""
+    )
     return f"Cancelled {formats.plural(response.cancelled_count, 'job')}.{stopping}"
 
 
 async def _stop_flow(context: Context, flow_id: str) -> str:
     reason = audit_reason(context, "Cancelled")
-    await context.admin.cancel_flow(flow_api.CancelFlowRequest(flow_id=flow_id, reason=reason, force=True))
+    await context.admin.cancel_flow(
+        flow_api.CancelFlowRequest(flow_id=flow_id, reason=reason, force=True)
+    )
     return "Cancelled the flow without waiting for its clean-up."
 
 
 async def _pause_queue(context: Context, queue: str) -> str:
-    await context.admin.pause_queue(queue_api.PauseQueueRequest(queue=queue, reason=audit_reason(context, "Paused")))
+    await context.admin.pause_queue(
+        queue_api.PauseQueueRequest(queue=queue, reason=audit_reason(context, "Paused"))
+    )
     return f"Paused {queue}."
 
 
@@ -92,21 +106,28 @@ async def _resume_queue(context: Context, queue: str) -> str:
 
 
 async def _pause_group(context: Context, group: str) -> str:
-    await context.admin.pause_group(queue_api.PauseGroupRequest(queue=context.param("queue"), group_id=group))
+    await context.admin.pause_group(
+        queue_api.PauseGroupRequest(queue=context.param("queue"), group_id=group)
+    )
     return f"Paused {group}."
 
 
 async def _resume_group(context: Context, group: str) -> str:
-    await context.admin.resume_group(queue_api.ResumeGroupRequest(queue=context.param("queue"), group_id=group))
+    await context.admin.resume_group(
+        queue_api.ResumeGroupRequest(queue=context.param("queue"), group_id=group)
+    )
     return f"Resumed {group}."
 
 
 async def _retry_group(context: Context, group: str) -> str:
     if job_id := (await _load_group(context)).halted_by_job_id:
-        # Retry before resuming, so that later jobs cannot overtake this one. It may have been retried already.
+        # Retry before resuming, so that later jobs cannot overtake this one. It may have been
+        # retried already.
         later_steps: list[str] = []
         with suppress(errors.JobStateConflict):
-            later_steps += (await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))).later_steps
+            later_steps += (
+                await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+            ).later_steps
         return await _resume_group(context, group) + formats.later_steps(later_steps)
     return f"{group} is no longer halted."
 
@@ -114,24 +135,28 @@ async def _retry_group(context: Context, group: str) -> str:
 async def _run_scheduler(context: Context, name: str) -> str:
     # The broker finds recent manual runs by sorting their keys.
     run_key = f"dashboard-{context.info.now_at_ms}-{secrets.token_hex(4)}"
-    await context.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name=name, run_key=run_key))
+    await context.admin.trigger_scheduler(
+        scheduler_api.TriggerSchedulerRequest(name=name, run_key=run_key)
+    )
     return f"Started a run of {name}."
 
 
 async def _suspend_scheduler(context: Context, name: str) -> str:
-    await context.admin.set_scheduler_suspended(scheduler_api.SetSchedulerSuspendedRequest(name=name, suspended=True))
+    await context.admin.set_scheduler_suspended(
+        scheduler_api.SetSchedulerSuspendedRequest(name=name, suspended=True)
+    )
     return f"Suspended {name}."
 
 
 async def _resume_scheduler(context: Context, name: str) -> str:
-    await context.admin.set_scheduler_suspended(scheduler_api.SetSchedulerSuspendedRequest(name=name, suspended=False))
+    await context.admin.set_scheduler_suspended(
+        scheduler_api.SetSchedulerSuspendedRequest(name=name, suspended=False)
+    )
     return f"Resumed {name}."
 
 
 async def _describe_job_restart(context: Context) -> str:
-    return (
-        f"The saved steps, signals and called jobs of {context.param('id')} will be deleted. Every step will run again."
-    )
+    return f"The saved steps, signals and called jobs of {context.param('id')} will be deleted. Every step will run again."
 
 
 async def _describe_job_cancellation(context: Context) -> str:
@@ -162,7 +187,12 @@ async def _describe_flow_cancellation(context: Context) -> str:
     flow = await context.admin.get_flow(request)
     if any(node.step.cleanup for node in proto_values.walk(flow.root)):
         return "The unfinished steps will be cancelled, and then the clean-up steps will run."
-    unfinished = flow.counts.waiting + flow.counts.delayed + flow.counts.active + flow.counts.waiting_children
+    unfinished = (
+        flow.counts.waiting
+        + flow.counts.delayed
+        + flow.counts.active
+        + flow.counts.waiting_children
+    )
     return f"{formats.plural(unfinished, 'unfinished job')} will be cancelled."
 
 

@@ -55,10 +55,15 @@ def create_app(sessions: Sessions, *, enabled: bool) -> ASGIApp:
         remedy = "start the dashboard with --api, or set the Broker's spec.dashboard.api"
         return Problem(404, "API_DISABLED", f"the HTTP API is turned off; {remedy}").response()
     server = _Server(sessions)
-    routes = [Route(API_PREFIX + one.path, partial(server.handle, one), methods=[one.method]) for one in OPERATIONS]
+    routes = [
+        Route(API_PREFIX + one.path, partial(server.handle, one), methods=[one.method])
+        for one in OPERATIONS
+    ]
     routes.append(Route(f"{API_PREFIX}/openapi.json", lambda _: JSONResponse(description())))
     app = Starlette(routes=routes, exception_handlers={HTTPException: _unknown_route})
-    app.router.redirect_slashes = False  # Many senders treat a redirect as a success, or follow it with GET.
+    app.router.redirect_slashes = (
+        False  # Many senders treat a redirect as a success, or follow it with GET.
+    )
     return app
 
 
@@ -74,7 +79,9 @@ class _Budget:
 
     def take(self, amount: int) -> None:
         if amount > self._left:
-            raise Problem(503, "OVERLOADED", f"the server has too many {self._subject}; repeat the request")
+            raise Problem(
+                503, "OVERLOADED", f"the server has too many {self._subject}; repeat the request"
+            )
         self._left -= amount
 
     def release(self, amount: int) -> None:
@@ -86,7 +93,9 @@ class _Server:
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._requests = {one.method: _Budget(MAX_OPEN_REQUESTS, "open requests") for one in OPERATIONS}
+        self._requests = {
+            one.method: _Budget(MAX_OPEN_REQUESTS, "open requests") for one in OPERATIONS
+        }
         self._bytes = _Budget(MAX_BUFFERED_BYTES, "bodies in memory")
         self._checked_until = -math.inf
 
@@ -95,12 +104,15 @@ class _Server:
         try:
             query = inputs.query(request.scope["query_string"], operation.options)
             with ExitStack() as reservations, acting_as(token=inputs.token(request.headers)):
-                # The server limits its concurrent requests and their bytes. Reserve a share of each until the block ends.
+                # The server limits its concurrent requests and their bytes. Reserve a share of each
+                # until the block ends.
                 self._requests[operation.method].take(1)
                 reservations.callback(self._requests[operation.method].release, 1)
                 body = await self._read(request, reservations)
                 await self._check_anonymous_access()
-                received = inputs.Input(request.path_params, query, request.headers, body, self._sessions.proxy.header)
+                received = inputs.Input(
+                    request.path_params, query, request.headers, body, self._sessions.proxy.header
+                )
                 return await operation.run(self._sessions.api.admin, received)
         except Problem as problem:
             return problem.response(request.method)
@@ -114,7 +126,10 @@ class _Server:
         closed. If that budget runs out, the request is refused too.
         """
         if request.headers.get("content-encoding", "identity").lower() != "identity":
-            raise invalid("Content-Encoding", "compressed bodies are not supported; turn off the sender's compression")
+            raise invalid(
+                "Content-Encoding",
+                "compressed bodies are not supported; turn off the sender's compression",
+            )
         _check_size(int(request.headers.get("content-length", 0)))
         body = bytearray()
         reservations.callback(lambda: self._bytes.release(len(body)))
@@ -143,15 +158,20 @@ class _Server:
 def _check_size(size: int) -> None:
     if size > MAX_BODY_BYTES:
         remedy = "store the data elsewhere and send a reference"
-        raise Problem(413, "PAYLOAD_TOO_LARGE", f"body: must be at most {MAX_BODY_BYTES} bytes; {remedy}")
+        raise Problem(
+            413, "PAYLOAD_TOO_LARGE", f"body: must be at most {MAX_BODY_BYTES} bytes; {remedy}"
+        )
 
 
 def _translate(error: errors.AnvilError) -> Problem:
     """Convert an error from the broker to an HTTP error whose message uses the HTTP API's names."""
     if not isinstance(error, errors.CallError) or not error.reason:
-        # Without a reason, the error comes from the connection. Its message would reveal the broker's address.
+        # Without a reason, the error comes from the connection. Its message would reveal the
+        # broker's address.
         return Problem(
-            503, "UNAVAILABLE", "the server could not reach its broker; repeat the request with the same key"
+            503,
+            "UNAVAILABLE",
+            "the server could not reach its broker; repeat the request with the same key",
         )
     detail = error.message
     if (field := error.metadata.get("field", "")) in _FIELDS and detail.startswith(field):

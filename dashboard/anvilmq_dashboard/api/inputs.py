@@ -47,8 +47,8 @@ class Input(NamedTuple):
     def key(self) -> str:
         """Return the idempotency key, or an empty string if the request has none.
 
-        With `?key=body`, it is a hash of the body. Otherwise, it comes from the header that `?keyHeader` names, which
-        is then required, or from the optional Idempotency-Key header.
+        With `?key=body`, it is a hash of the body. Otherwise, it comes from the header that
+        `?keyHeader` names, which is then required, or from the optional Idempotency-Key header.
         """
         if "key" in self.query:
             if self.query["key"] != "body" or "keyHeader" in self.query:
@@ -56,12 +56,17 @@ class Input(NamedTuple):
             return hashlib.sha256(self.body).hexdigest()
         name = self.query.get("keyHeader", "Idempotency-Key")
         if not self._can_store(name):
-            raise invalid("keyHeader", "must name a header that identifies the delivery, such as X-Delivery-Id")
+            raise invalid(
+                "keyHeader",
+                "must name a header that identifies the delivery, such as X-Delivery-Id",
+            )
         values = self.headers.getlist(name)
         if not values and "keyHeader" not in self.query:
             return ""
         if len(values) != 1 or not values[0]:
-            raise invalid(name, "this header must be sent once, with a value that identifies the delivery")
+            raise invalid(
+                name, "this header must be sent once, with a value that identifies the delivery"
+            )
         return values[0]
 
     def payload(self) -> tuple[bytes, str]:
@@ -71,7 +76,9 @@ class Input(NamedTuple):
             return b"", ""
         if _JSON_TYPE.fullmatch(content_type):
             return self._json(), ""
-        if content_type.lower().startswith(_FORM_TYPE) and self.body.lstrip().startswith((b"{", b"[", b'"')):
+        if content_type.lower().startswith(_FORM_TYPE) and self.body.lstrip().startswith(
+            (b"{", b"[", b'"')
+        ):
             problem = "the body looks like JSON, but was sent as a form; send application/json, as curl --json does"
             raise invalid("Content-Type", problem)
         return self.body, content_type
@@ -79,8 +86,9 @@ class Input(NamedTuple):
     def parameters(self) -> str:
         """Return the parameters of a run as a JSON object.
 
-        The body is an object of parameters, or with `?body=NAME`, the value of that one parameter. The query adds more:
-        `param.NAME=TEXT`, `param.NAME:=JSON`, and `header.NAME=HEADER` for the value of a request header.
+        The body is an object of parameters, or with `?body=NAME`, the value of that one parameter.
+        The query adds more: `param.NAME=TEXT`, `param.NAME:=JSON`, and `header.NAME=HEADER` for the
+        value of a request header.
         """
         if "body" in self.query:
             data, non_json_type = self.payload()
@@ -91,16 +99,23 @@ class Input(NamedTuple):
             values = {self.query["body"]: _raw(data, "body")}
         else:
             try:
-                values = msgspec.json.decode(self._json() if self.body else b"{}", type=_Parameters) or {}
+                values = (
+                    msgspec.json.decode(self._json() if self.body else b"{}", type=_Parameters)
+                    or {}
+                )
             except msgspec.ValidationError:
-                raise invalid("body", "must be a JSON object; to pass it as one parameter, add ?body=NAME") from None
+                raise invalid(
+                    "body", "must be a JSON object; to pass it as one parameter, add ?body=NAME"
+                ) from None
         for field, value in self.query.items():
             if field.startswith(HEADER):
                 name = field.removeprefix(HEADER)
                 data = msgspec.json.encode(self._header(field, value))
             elif field.startswith(PARAMETER):
                 name = field.removeprefix(PARAMETER).removesuffix(":")
-                is_json = field.endswith(":")  # In `param.NAME:=JSON`, the colon is parsed as part of the field.
+                is_json = field.endswith(
+                    ":"
+                )  # In `param.NAME:=JSON`, the colon is parsed as part of the field.
                 data = value.encode() if is_json else msgspec.json.encode(value)
             else:
                 continue
@@ -112,10 +127,13 @@ class Input(NamedTuple):
     def _header(self, field: str, name: str) -> str:
         """Return the value of the header `name`, which the query parameter `field` asks for.
 
-        A missing header is an error, because falling back to the parameter's default could start the wrong work.
+        A missing header is an error, because falling back to the parameter's default could start
+        the wrong work.
         """
         if not self._can_store(name):
-            raise invalid(field, "must name a header that holds no credentials, such as X-GitHub-Event")
+            raise invalid(
+                field, "must name a header that holds no credentials, such as X-GitHub-Event"
+            )
         values = self.headers.getlist(name)
         if len(values) != 1:
             raise invalid(name, f"this header must be sent once, because {field} names it")
@@ -128,7 +146,8 @@ class Input(NamedTuple):
     def _can_store(self, header: str) -> bool:
         """Return whether a caller may have this header's value stored as an idempotency key or a run's parameter.
 
-        The name must be valid. Headers with credentials are refused, because anyone who can read the job would see them.
+        The name must be valid. Headers with credentials are refused, because anyone who can read
+        the job would see them.
         """
         is_secret = header.lower() in (*_CREDENTIALS, self.token_header.lower())
         return re.fullmatch(r"[A-Za-z0-9_-]+", header) is not None and not is_secret
@@ -149,13 +168,18 @@ def token(headers: Headers) -> str:
             return value.strip()
     except ValueError:
         pass
-    raise Problem(401, "TOKEN_INVALID", "Authorization: must be 'Bearer TOKEN', or have the token as a basic password")
+    raise Problem(
+        401,
+        "TOKEN_INVALID",
+        "Authorization: must be 'Bearer TOKEN', or have the token as a basic password",
+    )
 
 
 def query(text: bytes, known: Collection[str]) -> dict[str, str]:
     """Parse a query string, and reject unknown or repeated names.
 
-    An entry of `known` that ends with a dot, such as `param.`, allows every name that starts with it.
+    An entry of `known` that ends with a dot, such as `param.`, allows every name that starts with
+    it.
     """
     try:
         pairs = parse_qsl(text.decode(), keep_blank_values=True, errors="strict")

@@ -49,7 +49,9 @@ async def _add_job(admin: Admin, request: Input) -> Response:
         data=data,
         content_type=content_type,
         priority=int(priority),
-        delay_ms=min(request.duration_ms("delay"), _MAX_DELAY_MS),  # The broker rejects this with its own limit.
+        delay_ms=min(
+            request.duration_ms("delay"), _MAX_DELAY_MS
+        ),  # The broker rejects this with its own limit.
         group_id=request.query.get("group", ""),
         idempotency_key=request.key(),
     )
@@ -66,11 +68,17 @@ async def _run_template(admin: Admin, request: Input) -> Response:
         run = await admin.run_flow_template(message)
     except errors.InvalidArgument as error:
         name = error.metadata.get("parameter", "")
-        expected = error.metadata.get("expected")  # The parameter's declared type, if its value had another.
+        expected = error.metadata.get(
+            "expected"
+        )  # The parameter's declared type, if its value had another.
         field = PARAMETER + name
         if expected and field in request.query:
-            raise invalid(field, f"must be {expected}; to send JSON instead of text, write {field}:=VALUE") from error
-        if expected and name == request.query.get("body"):  # `?body=NAME` made the whole body this parameter's value.
+            raise invalid(
+                field, f"must be {expected}; to send JSON instead of text, write {field}:=VALUE"
+            ) from error
+        if expected and name == request.query.get(
+            "body"
+        ):  # `?body=NAME` made the whole body this parameter's value.
             _, non_json_type = request.payload()
             if non_json_type:
                 problem = f"parameter {name} must be {expected}, but a body of this type is text; send application/json"
@@ -80,7 +88,9 @@ async def _run_template(admin: Admin, request: Input) -> Response:
 
 
 async def _trigger_scheduler(admin: Admin, request: Input) -> Response:
-    message = scheduler_service_pb2.TriggerSchedulerRequest(name=request.path["name"], run_key=request.key())
+    message = scheduler_service_pb2.TriggerSchedulerRequest(
+        name=request.path["name"], run_key=request.key()
+    )
     run = await admin.trigger_scheduler(message)
     return _accepted(run.job_id or run.flow_id, existing=run.existing)
 
@@ -98,7 +108,9 @@ async def _reject_step(admin: Admin, request: Input) -> Response:
     """Reject a step that awaits approval. The response says whether this repeats a decision."""
     job_id = request.path["id"]
     reason = request.query.get("reason", "")
-    message = flow_service_pb2.DecideApprovalRequest(job_id=job_id, step=_name(request), reject_reason=reason)
+    message = flow_service_pb2.DecideApprovalRequest(
+        job_id=job_id, step=_name(request), reject_reason=reason
+    )
     decided = await admin.decide_approval(message)
     return _accepted(job_id, existing=decided.existing)
 
@@ -107,12 +119,20 @@ async def _get_job(admin: Admin, request: Input) -> Response:
     """Wait up to `?wait` for a job to finish. Respond with its state, and its outcome or what it is waiting for."""
     if (wait_ms := request.duration_ms("wait")) > MAX_WAIT_MS:
         raise invalid("wait", "must be at most 60s; repeat the request to wait longer")
-    message = job_service_pb2.WaitJobRequest(job_id=request.path["id"], wait_ms=wait_ms, view=types_pb2.JOB_VIEW_FULL)
+    message = job_service_pb2.WaitJobRequest(
+        job_id=request.path["id"], wait_ms=wait_ms, view=types_pb2.JOB_VIEW_FULL
+    )
     # Override the default RPC timeout, which could expire before the wait does.
     response = await admin.wait_job(message, timeout_s=wait_ms / 1_000 + 5)
     job = response.job
     state = proto_values.enum_name(types_pb2.JobState, job.state)
-    body = {"id": job.job_id, "queue": job.queue, "name": job.name, "state": state, "finished": response.finished}
+    body = {
+        "id": job.job_id,
+        "queue": job.queue,
+        "name": job.name,
+        "state": state,
+        "finished": response.finished,
+    }
     if response.finished:
         body |= _outcome(job)
     elif (cause := await waiting.explain(admin, job.job_id)) is not None:
@@ -138,7 +158,10 @@ def _outcome(job: types_pb2.Job) -> dict[str, Any]:
             msgspec.DecodeError, ValueError, RecursionError
         ):  # The broker does not check the results that workers send.
             return {"result": msgspec.json.decode(job.result.decode() or "null", type=msgspec.Raw)}
-    return {"resultBase64": base64.b64encode(job.result).decode(), "resultContentType": job.result_content_type}
+    return {
+        "resultBase64": base64.b64encode(job.result).decode(),
+        "resultContentType": job.result_content_type,
+    }
 
 
 def _accepted(job_id: str, **flags: bool) -> Response:
@@ -147,8 +170,15 @@ def _accepted(job_id: str, **flags: bool) -> Response:
 
 
 OPERATIONS: Final = (
-    Operation("POST", "/queues/{queue}/jobs/{name:path}", ("delay", "group", "priority", *KEY_OPTIONS), _add_job),
-    Operation("POST", "/templates/{name}/runs", ("body", PARAMETER, HEADER, *KEY_OPTIONS), _run_template),
+    Operation(
+        "POST",
+        "/queues/{queue}/jobs/{name:path}",
+        ("delay", "group", "priority", *KEY_OPTIONS),
+        _add_job,
+    ),
+    Operation(
+        "POST", "/templates/{name}/runs", ("body", PARAMETER, HEADER, *KEY_OPTIONS), _run_template
+    ),
     Operation("POST", "/schedulers/{name}/runs", KEY_OPTIONS, _trigger_scheduler),
     Operation("POST", "/jobs/{id}/signals/{name:path}", KEY_OPTIONS, _send_signal),
     Operation("POST", "/jobs/{id}/rejections/{name:path}", ("reason",), _reject_step),

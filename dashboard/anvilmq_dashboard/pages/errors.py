@@ -13,6 +13,14 @@ from anvilmq_dashboard.web.context import Context
 
 async def index(context: Context) -> Response:
     job_filter = filters.jobs(context)
-    page, queues = await asyncio.gather(lookups.group_errors(context, job_filter), lookups.list_queues(context))
+    page, queues = await asyncio.gather(
+        lookups.group_errors(context, job_filter), lookups.list_queues(context)
+    )
     selected = filters.selected(context, "job")
-    return context.render("errors.html", page=page, queues=queues.queues, selected=selected, scanned=lookups.ERROR_SCAN)
+    return context.render(
+        "errors.html",
+        page=page,
+        queues=queues.queues,
+        selected=selected,
+        scanned=lookups.ERROR_SCAN,
+    )

@@ -32,7 +32,11 @@ async def index(context: Context) -> Response:
     )
     page = await context.admin.list_flow_templates(request)
     rows = [
-        (template, await _schedulers(context, template.name), await _recent_runs(context, template.name))
+        (
+            template,
+            await _schedulers(context, template.name),
+            await _recent_runs(context, template.name),
+        )
         for template in page.templates
     ]
     return context.render("templates.html", page=page, rows=rows)
@@ -40,16 +44,21 @@ async def index(context: Context) -> Response:
 
 async def show(context: Context) -> Response:
     """Show a template's steps, a grid of their states in its recent runs, its schedulers and its manifest."""
-    response = await context.admin.get_flow_template(template_api.GetFlowTemplateRequest(name=context.param("name")))
+    response = await context.admin.get_flow_template(
+        template_api.GetFlowTemplateRequest(name=context.param("name"))
+    )
     template = response.template
     recent = await _recent_runs(context, template.name)
     # The grid has a cell for each step of each run, so a large template shows fewer runs.
     max_runs = 1 + _MAX_CELLS // template.node_count
     runs: list[flow_api.FlowTree] = []
     for root in recent[:max_runs]:
-        # The root of a graph runs no job itself, and its steps are one level below it. A tree of jobs is read in full.
+        # The root of a graph runs no job itself, and its steps are one level below it. A tree of
+        # jobs is read in full.
         is_graph = root.jobless
-        request = flow_api.GetFlowRequest(job_id=root.job_id, depth=2 if is_graph else 30, max_children=1_000)
+        request = flow_api.GetFlowRequest(
+            job_id=root.job_id, depth=2 if is_graph else 30, max_children=1_000
+        )
         with suppress(errors.NotFound):
             runs.append((await context.admin.get_flow(request)).root)
     # Present the template as a run that has not started, to reuse the code that draws runs.
@@ -71,10 +80,18 @@ async def show(context: Context) -> Response:
 
 def _manifest(template: template_api.FlowTemplate) -> str:
     spec, omitted = export.template(template)
-    notes = f"# A manifest has no field for these options of the template: {', '.join(omitted)}\n" if omitted else ""
+    notes = (
+        f"# A manifest has no field for these options of the template: {', '.join(omitted)}\n"
+        if omitted
+        else ""
+    )
     if template.HasField("owner"):
         notes += "# The broker does not store pods or requests. Read the resource with kubectl to see them.\n"
-    header = {"apiVersion": "anvilmq.io/v1alpha1", "kind": "FlowTemplate", "metadata": {"name": template.name}}
+    header = {
+        "apiVersion": "anvilmq.io/v1alpha1",
+        "kind": "FlowTemplate",
+        "metadata": {"name": template.name},
+    }
     return notes + yaml_text.dump({**header, "spec": spec})
 
 
@@ -82,14 +99,22 @@ async def can_run(context: Context, name: str) -> bool:
     """Return whether a template exists, and the user may add jobs to all of its queues."""
     if name and context.can("produce"):
         with suppress(errors.NotFound, errors.PermissionDenied):
-            response = await context.admin.get_flow_template(template_api.GetFlowTemplateRequest(name=name))
+            response = await context.admin.get_flow_template(
+                template_api.GetFlowTemplateRequest(name=name)
+            )
             return all(context.can("produce", queue) for queue in response.queues)
     return False
 
 
 async def _recent_runs(context: Context, name: str) -> Sequence[types.Job]:
-    return (await context.admin.list_flows(flow_api.ListFlowsRequest(template=name, page_size=_RECENT_RUNS))).roots
+    return (
+        await context.admin.list_flows(
+            flow_api.ListFlowsRequest(template=name, page_size=_RECENT_RUNS)
+        )
+    ).roots
 
 
 async def _schedulers(context: Context, name: str) -> scheduler_api.ListSchedulersResponse:
-    return await context.admin.list_schedulers(scheduler_api.ListSchedulersRequest(flow_template=name, page_size=5))
+    return await context.admin.list_schedulers(
+        scheduler_api.ListSchedulersRequest(flow_template=name, page_size=5)
+    )

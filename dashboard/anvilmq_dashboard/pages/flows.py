@@ -42,12 +42,19 @@ async def index(context: Context) -> Response:
         page_size=_PAGE_SIZE,
         page_token=context.param("page"),
     )
-    page, queues = await asyncio.gather(context.admin.list_flows(request), lookups.list_queues(context))
+    page, queues = await asyncio.gather(
+        context.admin.list_flows(request), lookups.list_queues(context)
+    )
     flows = await run_parameters.fetch(context.admin, [root.job_id for root in page.roots])
     counts = {flow.flow_id: flow.counts for flow in flows}
     labels = run_parameters.labels(flows)
     return context.render(
-        "flows.html", page=page, counts=counts, labels=labels, times=run_times.by_flow(flows), queues=queues.queues
+        "flows.html",
+        page=page,
+        counts=counts,
+        labels=labels,
+        times=run_times.by_flow(flows),
+        queues=queues.queues,
     )
 
 
@@ -55,7 +62,9 @@ async def approvals(context: Context) -> Response:
     request = flow_api.ListApprovalsRequest(
         queue=context.param("queue"), page_size=50, page_token=context.param("page")
     )
-    page, queues = await asyncio.gather(context.admin.list_approvals(request), lookups.list_queues(context))
+    page, queues = await asyncio.gather(
+        context.admin.list_approvals(request), lookups.list_queues(context)
+    )
     return context.render("approvals.html", page=page, queues=queues.queues)
 
 
@@ -66,7 +75,9 @@ async def show(context: Context) -> Response:
     jobs that failed by themselves, and not because of a child, listed as the causes of a failure.
     """
     flow = await context.admin.get_flow(
-        flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000, include_source=True)
+        flow_api.GetFlowRequest(
+            job_id=context.param("id"), depth=30, max_children=1_000, include_source=True
+        )
     )
     run = await run_details.load(context, flow)
     if flow_steps.is_graph(flow.root) or flow.root.step.kind == flow_api.STEP_KIND_FOR_EACH:
@@ -100,14 +111,19 @@ async def log(context: Context) -> Response:
     return context.render("flow_log.html", flow_id=flow_id, page=page, logs=logs)
 
 
-async def _show_graph(context: Context, root: flow_api.FlowTree, run: run_details.RunDetails) -> Response:
+async def _show_graph(
+    context: Context, root: flow_api.FlowTree, run: run_details.RunDetails
+) -> Response:
     """Show the steps of a graph, or the items of a loop, on a timeline. Only a graph also gets a diagram."""
     if root.truncated:
-        # The items of loops may have used up the response's limit, so read again with only the direct children.
+        # The items of loops may have used up the response's limit, so read again with only the
+        # direct children.
         request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
         root = (await context.admin.get_flow(request)).root
     steps = list(flow_steps.outline(root))
-    outermost_steps = [step for step in steps if not step.parents]  # Those that are not inside a loop or a template.
+    outermost_steps = [
+        step for step in steps if not step.parents
+    ]  # Those that are not inside a loop or a template.
     root_step = flow_steps.FlowStep(root.job.node_key, root, after=())
     start_ms, length_ms = flow_steps.time_range(root, steps, context.info.now_at_ms)
     return context.render(

@@ -18,15 +18,23 @@ async def index(context: Context) -> Response:
     queues = [queue for queue in (await lookups.list_queues(context)).queues if queue.group_count]
     default = max(queues, key=lambda queue: queue.halted_group_count, default=queue_api.Queue())
     request = filters.groups(context, default.queue)
-    page = await context.admin.list_groups(request) if request.queue else queue_api.ListGroupsResponse()
+    page = (
+        await context.admin.list_groups(request)
+        if request.queue
+        else queue_api.ListGroupsResponse()
+    )
     if queue := next((queue for queue in queues if queue.queue == request.queue), None):
         for group in page.groups:
             group.head_wait.reason = health.group_wait_reason(group, queue)
-    blockers = await asyncio.gather(*(lookups.find_job(context, _blocker_id(group)) for group in page.groups))
+    blockers = await asyncio.gather(
+        *(lookups.find_job(context, _blocker_id(group)) for group in page.groups)
+    )
     return context.render(
         "groups.html",
         page=page,
-        rows=sorted(zip(page.groups, blockers, strict=True), key=lambda row: not row[0].halted_by_job_id),
+        rows=sorted(
+            zip(page.groups, blockers, strict=True), key=lambda row: not row[0].halted_by_job_id
+        ),
         queues=queues,
         queue=request.queue,
         selected=filters.selected(context, "group") | {"queue": request.queue},
@@ -35,4 +43,6 @@ async def index(context: Context) -> Response:
 
 def _blocker_id(group: queue_api.Group) -> str:
     """Return the ID of the failed or delayed job that blocks a group, or an empty string."""
-    return group.halted_by_job_id or (group.head_job_id if group.head_wait.reason == types.WAIT_REASON_DELAY else "")
+    return group.halted_by_job_id or (
+        group.head_job_id if group.head_wait.reason == types.WAIT_REASON_DELAY else ""
+    )

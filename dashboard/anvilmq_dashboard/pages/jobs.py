@@ -16,8 +16,8 @@ from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
 
-# A filter without an index scans jobs. The first scan is short so that the page appears quickly. The browser then
-# requests longer scans until it has a full page.
+# A filter without an index scans jobs. The first scan is short so that the page appears quickly.
+# The browser then requests longer scans until it has a full page.
 _FIRST_SCAN: Final = 1_000
 _LATER_SCAN: Final = 5_000
 
@@ -33,15 +33,24 @@ async def index(context: Context) -> Response:
         oldest_first=context.choice("order", {"newest": False, "oldest": True}, "newest"),
         skip_total=True,
         include_previews=True,
-        by_finish_time=context.param("state") in ("completed", "failed", "cancelled") and not job_filter.flow_id,
+        by_finish_time=context.param("state") in ("completed", "failed", "cancelled")
+        and not job_filter.flow_id,
         scan_limit=_LATER_SCAN if context.param("page") else _FIRST_SCAN,
         **filters.paging(context),
     )
-    page, queues = await asyncio.gather(context.admin.list_jobs(request), lookups.list_queues(context))
+    page, queues = await asyncio.gather(
+        context.admin.list_jobs(request), lookups.list_queues(context)
+    )
     selected = filters.selected(context, "job")
     counts = None
-    if selected.keys() <= {"queue", "state"} and not job_filter.search and not queues.next_page_token:
-        counts = formats.sum_counts(queue.counts for queue in queues.queues if job_filter.queue in {"", queue.queue})
+    if (
+        selected.keys() <= {"queue", "state"}
+        and not job_filter.search
+        and not queues.next_page_token
+    ):
+        counts = formats.sum_counts(
+            queue.counts for queue in queues.queues if job_filter.queue in {"", queue.queue}
+        )
     dead_letter_queues = {
         queue.config.dead_letter_queue or queue.queue
         for queue in queues.queues
@@ -70,7 +79,9 @@ async def download(context: Context) -> Response:
     job = await _load_job(context)
     content = getattr(job, field) if field else "".join(map(_format_line, await _load_log(context)))
     disposition = f'attachment; filename="{job.job_id}-{context.param("part")}"'
-    return Response(content, media_type="application/octet-stream", headers={"content-disposition": disposition})
+    return Response(
+        content, media_type="application/octet-stream", headers={"content-disposition": disposition}
+    )
 
 
 def _format_line(line: types.JobLogLine) -> str:

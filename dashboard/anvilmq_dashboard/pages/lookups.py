@@ -41,14 +41,20 @@ class QueueReport(NamedTuple):
 
 
 async def list_queues(context: Context) -> queue_api.ListQueuesResponse:
-    return await context.admin.list_queues(queue_api.ListQueuesRequest(page_size=MAX_QUEUES, count_due_as_waiting=True))
+    return await context.admin.list_queues(
+        queue_api.ListQueuesRequest(page_size=MAX_QUEUES, count_due_as_waiting=True)
+    )
 
 
 async def find_job(context: Context, job_id: str) -> types.Job | None:
     """Return a job, or None if it does not exist or the user is not authorized to read it."""
     if job_id:
         with suppress(errors.NotFound, errors.PermissionDenied, errors.InvalidArgument):
-            return (await context.admin.get_job(job_api.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_BASIC))).job
+            return (
+                await context.admin.get_job(
+                    job_api.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_BASIC)
+                )
+            ).job
     return None
 
 
@@ -57,7 +63,9 @@ async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> 
     if job_filter.search and "custom_ids" in context.info.features:
         exact = job_api.JobFilter(queue=job_filter.queue, custom_id=job_filter.search)
         with suppress(errors.PermissionDenied, errors.InvalidArgument):
-            jobs = (await context.admin.list_jobs(job_api.ListJobsRequest(filter=exact, page_size=2))).jobs
+            jobs = (
+                await context.admin.list_jobs(job_api.ListJobsRequest(filter=exact, page_size=2))
+            ).jobs
             return jobs[0] if len(jobs) == 1 else None
     return None
 
@@ -67,7 +75,9 @@ async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
     if queue.counts.failed:
         failed = job_api.JobFilter(queue=queue.queue, states=[types.JOB_STATE_FAILED])
         page = await context.admin.list_jobs(
-            job_api.ListJobsRequest(filter=failed, page_size=1, skip_total=True, by_finish_time=True)
+            job_api.ListJobsRequest(
+                filter=failed, page_size=1, skip_total=True, by_finish_time=True
+            )
         )
         latest_failure = next(iter(page.jobs), None)
     if queue.halted_group_count:
@@ -92,7 +102,10 @@ async def group_errors(
     context: Context, job_filter: job_api.JobFilter, scan_limit: int = ERROR_SCAN
 ) -> job_api.ListJobsResponse:
     request = job_api.ListJobsRequest(
-        filter=job_filter, group_errors=True, scan_limit=scan_limit, page_token=context.param("page")
+        filter=job_filter,
+        group_errors=True,
+        scan_limit=scan_limit,
+        page_token=context.param("page"),
     )
     page = await context.admin.list_jobs(request)
     groups = error_groups.combine(page.error_groups)
@@ -105,13 +118,18 @@ async def load_activity(context: Context, queues: Sequence[queue_api.Queue]) -> 
     times = context.choice("range", charts.WINDOWS, default).times(now_ms)
     active = sorted(filter(_traffic, queues), key=_traffic, reverse=True)
     requests = [
-        queue_api.GetQueueMetricsRequest(queue=queue.queue, start_at_ms=times.start, step_ms=times.step)
+        queue_api.GetQueueMetricsRequest(
+            queue=queue.queue, start_at_ms=times.start, step_ms=times.step
+        )
         for queue in active[:_MAX_CHARTED_QUEUES]
     ]
     responses = await asyncio.gather(*map(context.admin.get_queue_metrics, requests))
     points = chain.from_iterable(response.points for response in responses)
     return Activity(
-        context.param("range") or default, times.step, charts.build(points, times), len(active) - len(requests)
+        context.param("range") or default,
+        times.step,
+        charts.build(points, times),
+        len(active) - len(requests),
     )
 
 

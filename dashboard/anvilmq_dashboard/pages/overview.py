@@ -21,7 +21,9 @@ async def show(context: Context) -> Response:
     page, workers, schedulers = await asyncio.gather(
         lookups.list_queues(context),
         context.admin.list_workers(worker_api.ListWorkersRequest(page_size=1_000)),
-        context.admin.list_schedulers(scheduler_api.ListSchedulersRequest(page_size=_CHECKED_SCHEDULERS)),
+        context.admin.list_schedulers(
+            scheduler_api.ListSchedulersRequest(page_size=_CHECKED_SCHEDULERS)
+        ),
     )
     queues = sorted(page.queues, key=health.urgency)[:_SHOWN_QUEUES]
     troubled = [queue for queue in queues if health.queue_problems(queue) or queue.counts.failed]
@@ -38,7 +40,9 @@ async def show(context: Context) -> Response:
         queues=queues,
         workers=workers,
         schedulers=schedulers,
-        failing_schedulers=[item for item in schedulers.schedulers if health.of_scheduler(item).tone == "danger"],
+        failing_schedulers=[
+            item for item in schedulers.schedulers if health.of_scheduler(item).tone == "danger"
+        ],
         reports=[report for report in reports if report not in old],
         old_failures=[report.queue for report in old],
         activity=await lookups.load_activity(context, page.queues),

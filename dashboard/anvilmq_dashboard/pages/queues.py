@@ -13,11 +13,15 @@ from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 
 
 async def index(context: Context) -> Response:
-    return context.render("queues.html", page=await context.admin.list_queues(filters.queues(context)))
+    return context.render(
+        "queues.html", page=await context.admin.list_queues(filters.queues(context))
+    )
 
 
 async def show(context: Context) -> Response:
     request = queue_api.GetQueueRequest(queue=context.param("name"), count_due_as_waiting=True)
     queue = (await context.admin.get_queue(request)).queue
-    report, activity = await asyncio.gather(lookups.report_on(context, queue), lookups.load_activity(context, [queue]))
+    report, activity = await asyncio.gather(
+        lookups.report_on(context, queue), lookups.load_activity(context, [queue])
+    )
     return context.render("queue.html", queue=queue, report=report, activity=activity)

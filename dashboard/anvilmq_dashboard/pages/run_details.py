@@ -53,15 +53,24 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
         root = (await context.admin.get_job(job_api.GetJobRequest(job_id=root.job_id))).job
     # A job that was never started has no log.
     failed = [job for job in jobs if job.state == types.JOB_STATE_FAILED and job.starts > 0]
-    secondary = {node.job.job_id for node in proto_values.walk(flow.root) if node.step.optional or node.step.cleanup}
+    secondary = {
+        node.job.job_id
+        for node in proto_values.walk(flow.root)
+        if node.step.optional or node.step.cleanup
+    }
     # False sorts first, so the cause of the failure is first, and optional or clean-up steps last.
     failed.sort(key=lambda job: (job.job_id != root.caused_by_job_id, job.job_id in secondary))
     started_at_ms = min((job.started_at_ms for job in jobs if job.started_at_ms), default=0)
-    lacks_defaults = bool(flow.template and not flow.defaults_json)  # Runs before release 0.6 did not record them.
+    lacks_defaults = bool(
+        flow.template and not flow.defaults_json
+    )  # Runs before release 0.6 did not record them.
     failed_logs = await logs(context, failed[:_MAX_FAILED_LOGS], known=jobs)
     is_whole_run = not root.parent_ids  # The page can also show one part of a larger flow.
     is_finished_run = bool(root.finished_at_ms) and is_whole_run
-    defaults = {f"{name} (default)": value for name, value in run_parameters.split(flow.defaults_json).items()}
+    defaults = {
+        f"{name} (default)": value
+        for name, value in run_parameters.split(flow.defaults_json).items()
+    }
     return RunDetails(
         root=root,
         template=flow.template,
@@ -75,7 +84,9 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
     )
 
 
-async def logs(context: Context, jobs: Sequence[types.Job], known: Iterable[types.Job] = ()) -> list[Log]:
+async def logs(
+    context: Context, jobs: Sequence[types.Job], known: Iterable[types.Job] = ()
+) -> list[Log]:
     """Return the logs of the jobs that still exist. `known` has other jobs of the flow that are already loaded."""
     loaded = {job.job_id: job for job in (*known, *jobs)}
     paths = [await step_path(context, job, loaded) for job in jobs]

@@ -31,20 +31,29 @@ async def index(context: Context) -> Response:
         name_prefix=context.param("prefix"), page_size=_PAGE_SIZE, page_token=context.param("page")
     )
     page = await context.admin.list_schedulers(request)
-    rows = await asyncio.gather(*(_load_if_exists(context, scheduler.name) for scheduler in page.schedulers))
+    rows = await asyncio.gather(
+        *(_load_if_exists(context, scheduler.name) for scheduler in page.schedulers)
+    )
     return context.render("schedulers.html", page=page, rows=list(filter(None, rows)))
 
 
 async def show(context: Context) -> Response:
     details = await _load(context, context.param("name"))
-    return context.render("scheduler.html", **details._asdict(), times=await _run_times(context, details))
+    return context.render(
+        "scheduler.html", **details._asdict(), times=await _run_times(context, details)
+    )
 
 
 async def _run_times(context: Context, details: Details) -> dict[str, str]:
     """Describe the time of each recent run, by job ID, in the zone that its flow recorded or else the schedule's."""
     time_zone = details.scheduler.spec.schedule.time_zone
-    times = {run.job_id: run_times.describe(RunTime(at_ms=run.tick_at_ms, time_zone=time_zone)) for run in details.runs}
-    flows = await run_parameters.fetch(context.admin, [run.job_id for run in details.runs if run.flow_id])
+    times = {
+        run.job_id: run_times.describe(RunTime(at_ms=run.tick_at_ms, time_zone=time_zone))
+        for run in details.runs
+    }
+    flows = await run_parameters.fetch(
+        context.admin, [run.job_id for run in details.runs if run.flow_id]
+    )
     return times | run_times.by_flow(flow for flow in flows if flow.run_time.time_zone)
 
 
@@ -55,7 +64,9 @@ async def _load_if_exists(context: Context, name: str) -> Details | None:
 
 
 async def _load(context: Context, name: str) -> Details:
-    response = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name, include_recent_runs=True))
+    response = await context.admin.get_scheduler(
+        scheduler_api.GetSchedulerRequest(name=name, include_recent_runs=True)
+    )
     scheduler, schedule = response.scheduler, response.scheduler.spec.schedule
     try:
         preview = await context.admin.preview_schedule(
@@ -63,7 +74,9 @@ async def _load(context: Context, name: str) -> Details:
         )
     except errors.InvalidArgument as error:
         # A stored schedule can become invalid, for example when its time zone is removed.
-        preview = scheduler_api.PreviewScheduleResponse(description=schedule.cron, warnings=[error.message])
+        preview = scheduler_api.PreviewScheduleResponse(
+            description=schedule.cron, warnings=[error.message]
+        )
     # The preview knows only the schedule, not whether it is suspended or how many runs it has used.
     if not scheduler.next_tick_at_ms:
         del preview.ticks[:]

@@ -52,7 +52,11 @@ def build(points: Iterable[QueueMetricPoint], times: range) -> list[Chart]:
     return [
         Chart("Throughput", "completed", sum(completed.values()), "completed", completed),
         Chart(
-            "Failed attempts", "failed", sum(failed.values()), f"and {formats.plural(permanent, 'failed job')}", failed
+            "Failed attempts",
+            "failed",
+            sum(failed.values()),
+            f"and {formats.plural(permanent, 'failed job')}",
+            failed,
         ),
         Chart("Backlog", "waiting", backlog[times[-1]], "waiting or delayed", backlog),
         Chart("Wait time", "active", max(waits.values()), "highest p95", waits, formats.duration),

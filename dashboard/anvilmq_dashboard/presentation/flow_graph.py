@@ -1,7 +1,7 @@
 """Decides how to draw each job of a flow.
 
-Every job appears once, either as a card or as a small square. Cards go to the failed path first, so that a failure is
-easy to find among a thousand jobs.
+Every job appears once, either as a card or as a small square. Cards go to the failed path first, so
+that a failure is easy to find among a thousand jobs.
 """
 
 from __future__ import annotations
@@ -42,12 +42,17 @@ def timeline(root: FlowTree, now_ms: int) -> list[Span]:
     started = [node.job for node in proto_values.walk(root) if node.job.started_at_ms]
     spans = [
         Span(
-            job, job.started_at_ms - root.job.created_at_ms, max(0, (job.finished_at_ms or now_ms) - job.started_at_ms)
+            job,
+            job.started_at_ms - root.job.created_at_ms,
+            max(0, (job.finished_at_ms or now_ms) - job.started_at_ms),
         )
         for job in started
         if job.finished_at_ms or job.state == JOB_STATE_ACTIVE
     ]
-    return sorted(sorted(spans, key=lambda span: -span.length_ms)[:_SMALL_FLOW], key=lambda span: span.start_ms)
+    return sorted(
+        sorted(spans, key=lambda span: -span.length_ms)[:_SMALL_FLOW],
+        key=lambda span: span.start_ms,
+    )
 
 
 def lay_out(root: FlowTree) -> Card:
@@ -68,7 +73,11 @@ def lay_out(root: FlowTree) -> Card:
         elif children and expansions_left and (tree is root or card.on_failed_path):
             expansions_left -= 1
             failed = sum(child.job.job_id in failed_path for child in children)
-            cards = len(children) if len(children) <= _MAX_SIBLING_CARDS else min(failed, _MAX_FAILED_CARDS)
+            cards = (
+                len(children)
+                if len(children) <= _MAX_SIBLING_CARDS
+                else min(failed, _MAX_FAILED_CARDS)
+            )
         card.children = [draw(child) for child in children[:cards]]
         card.squares = [node.job for child in children[cards:] for node in proto_values.walk(child)]
         return card

@@ -94,7 +94,9 @@ def enum_field(message: Any, field: str) -> str:
     values = message.DESCRIPTOR.fields_by_name[field].enum_type.values_by_number
     prefix = values[0].name.removesuffix("UNSPECIFIED")
     number = getattr(message, field)
-    return str(values[number].name).removeprefix(prefix).lower() if number and number in values else ""
+    return (
+        str(values[number].name).removeprefix(prefix).lower() if number and number in values else ""
+    )
 
 
 def sum_counts(counts: Iterable[types.JobCounts]) -> dict[str, int]:
@@ -160,4 +162,8 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
 
 def later_steps(names: Sequence[str]) -> str:
     """Return the warning to append to the confirmation of a retry, or "" if no step ran after the failure."""
-    return f" These later steps had already run, and are not undone: {', '.join(names)}." if names else ""
+    return (
+        f" These later steps had already run, and are not undone: {', '.join(names)}."
+        if names
+        else ""
+    )

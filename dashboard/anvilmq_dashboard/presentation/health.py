@@ -40,7 +40,11 @@ def queue_problems(queue: Queue) -> list[Status]:
         "backlog": _backlog_cause(conditions),
         "blocked": job_reasons.describe_blocked(queue.blocked),
     }
-    return [Status(name, _PROBLEM_TONES[name], details.get(name, "")) for name in conditions if name in _PROBLEM_TONES]
+    return [
+        Status(name, _PROBLEM_TONES[name], details.get(name, ""))
+        for name in conditions
+        if name in _PROBLEM_TONES
+    ]
 
 
 def is_recent(failure: types.Job | None, now_ms: int) -> bool:
@@ -89,7 +93,9 @@ def of_group(group: Group) -> Status:
         return Status("running", "success")
     if not group.pending:
         return Status("idle", "neutral")
-    return Status("ready" if group.head_wait.reason == types.WAIT_REASON_NEXT else "waiting", "neutral")
+    return Status(
+        "ready" if group.head_wait.reason == types.WAIT_REASON_NEXT else "waiting", "neutral"
+    )
 
 
 def of_scheduler(scheduler: Scheduler) -> Status:
@@ -105,10 +111,20 @@ def of_scheduler(scheduler: Scheduler) -> Status:
             detail = f"Its latest run is waiting in {results.unserved_queue}, which has no worker."
             return Status("no_worker", "danger", detail)
         case ["failing"]:
-            runs = "run" if results.consecutive_failures == 1 else plural(results.consecutive_failures, "run")
+            runs = (
+                "run"
+                if results.consecutive_failures == 1
+                else plural(results.consecutive_failures, "run")
+            )
             return Status("failing", "danger", f"The last {runs} failed. {results.last_message}")
         case ["overdue"]:
             return Status("overdue", "danger", "No run has succeeded within the expected time.")
         case ["cancelled"]:
-            return Status("cancelled", "warning", f"The last run was cancelled. {results.last_message}")
-    return Status("scheduled", "success") if scheduler.next_tick_at_ms else Status("not_scheduled", "neutral")
+            return Status(
+                "cancelled", "warning", f"The last run was cancelled. {results.last_message}"
+            )
+    return (
+        Status("scheduled", "success")
+        if scheduler.next_tick_at_ms
+        else Status("not_scheduled", "neutral")
+    )

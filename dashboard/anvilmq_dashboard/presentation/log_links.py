@@ -20,8 +20,13 @@ def for_job(template: str, now_ms: int, job: Job) -> str:
     """Return the URL for a job, or an empty string if there is no viewer or the job has not run."""
     if not (template and job.starts):
         return ""
-    started_ms = min(filter(None, [job.started_at_ms, *(one.started_at_ms for one in job.attempts)]), default=0)
-    start_ms, end_ms = (started_ms or job.created_at_ms) - _MARGIN_MS, (job.finished_at_ms or now_ms) + _MARGIN_MS
+    started_ms = min(
+        filter(None, [job.started_at_ms, *(one.started_at_ms for one in job.attempts)]), default=0
+    )
+    start_ms, end_ms = (
+        (started_ms or job.created_at_ms) - _MARGIN_MS,
+        (job.finished_at_ms or now_ms) + _MARGIN_MS,
+    )
     values = {
         "job": job.job_id,
         "queue": job.queue,
@@ -32,4 +37,6 @@ def for_job(template: str, now_ms: int, job: Job) -> str:
         "end_ms": str(end_ms),
     }
     # Other braces stay as they are, because some viewers put JSON in their URLs.
-    return re.sub(rf"\{{({'|'.join(values)})\}}", lambda match: quote(values[match[1]], safe=""), template)
+    return re.sub(
+        rf"\{{({'|'.join(values)})\}}", lambda match: quote(values[match[1]], safe=""), template
+    )

@@ -31,14 +31,22 @@ def unstarted(node: types.FlowNode) -> flows.FlowTree:
 
 
 def _step(step: types.Step, *, cleanup: bool) -> flows.FlowTree:
-    data = step.job.data.decode(errors="replace") if step.job.content_type in ("", "application/json") else ""
+    data = (
+        step.job.data.decode(errors="replace")
+        if step.job.content_type in ("", "application/json")
+        else ""
+    )
     when = [
         f"{one.value_json} {one.greater_than_json} {one.less_than_json}"
         for one in (step.when, *step.when.all, *step.when.any)
     ]
-    used = references.steps_in(" ".join([data, step.template.parameters_json, step.for_each_json, *when]))
+    used = references.steps_in(
+        " ".join([data, step.template.parameters_json, step.for_each_json, *when])
+    )
     info = flows.StepInfo(
-        depends_on=dict.fromkeys([*step.depends_on, *used]), cleanup=cleanup, template=step.template.name
+        depends_on=dict.fromkeys([*step.depends_on, *used]),
+        cleanup=cleanup,
+        template=step.template.name,
     )
     if step.for_each_json or step.HasField("signal"):
         info.kind = flows.STEP_KIND_FOR_EACH if step.for_each_json else flows.STEP_KIND_SIGNAL
@@ -49,9 +57,13 @@ def grid(steps: list[FlowStep], runs: Sequence[flows.FlowTree], now_ms: int) -> 
     """Return a row for each of the template's steps, and then for those that only earlier revisions had."""
     columns = [{step.name: step for step in in_running_order(run)} for run in runs]
     rows = []
-    for name in dict.fromkeys([*(step.name for step in steps), *(name for column in columns for name in column)]):
+    for name in dict.fromkeys(
+        [*(step.name for step in steps), *(name for column in columns for name in column)]
+    ):
         cells = [column.get(name) for column in columns]
-        spans = filter(None, (cell.span(now_ms) for cell in cells if cell and cell.phase == "completed"))
+        spans = filter(
+            None, (cell.span(now_ms) for cell in cells if cell and cell.phase == "completed")
+        )
         usual_ms = median_low([end - start for start, end in spans] or [float("inf")])
         rows.append(Row(name, cells, 2 * usual_ms + 1_000))
     return rows

@@ -22,7 +22,8 @@ class BasePathMiddleware:
         self._base_path = base_path
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        # Another site cannot make a browser send this header, so it affects only the client that sets it.
+        # Another site cannot make a browser send this header, so it affects only the client that
+        # sets it.
         forwarded = Headers(scope=scope).get("x-forwarded-prefix", "").rstrip("/")
         base = self._base_path or (forwarded if PATTERN.fullmatch(forwarded) else "")
         path = scope["path"]
@@ -33,7 +34,9 @@ class BasePathMiddleware:
             if message["type"] == "http.response.start":
                 headers = MutableHeaders(scope=message)
                 if base and "location" in headers:
-                    headers["location"] = base + urlsplit(headers["location"])._replace(scheme="", netloc="").geturl()
+                    headers["location"] = (
+                        base + urlsplit(headers["location"])._replace(scheme="", netloc="").geturl()
+                    )
             await send(message)
 
         await self._app({**scope, "path": path, "base_path": base}, receive, send_with_prefix)

@@ -51,7 +51,9 @@ class Context:
         """Return the choice that a parameter selects, or reject the request."""
         value = self.param(name) or default
         if value not in choices:
-            raise HTTPException(400, f"The {name} must be one of {', '.join(choices)}, got {value!r}.")
+            raise HTTPException(
+                400, f"The {name} must be one of {', '.join(choices)}, got {value!r}."
+            )
         return choices[value]
 
     def can(self, scope: str, queue: str = "") -> bool:
@@ -64,17 +66,25 @@ class Context:
         )
 
     def render(self, template: str, **values: Any) -> Response:
-        values["log_link"] = partial(log_links.for_job, self.request.app.state.log_url, self.info.now_at_ms)
-        return render(self.request, template, info=self.info, now=self.info.now_at_ms, can=self.can, **values)
+        values["log_link"] = partial(
+            log_links.for_job, self.request.app.state.log_url, self.info.now_at_ms
+        )
+        return render(
+            self.request, template, info=self.info, now=self.info.now_at_ms, can=self.can, **values
+        )
 
 
-def route(path: str, handler: Callable[[Context], Awaitable[Response]], method: str = "GET") -> Route:
+def route(
+    path: str, handler: Callable[[Context], Awaitable[Response]], method: str = "GET"
+) -> Route:
     """Create a route that authenticates each request with the broker, so that revoking a token applies at once."""
 
     async def endpoint(request: Request) -> Response:
         sessions = sign_in.sessions_of(request)
         token = sessions.proxy.token_of(request)
-        session = await (sessions.find_by_token(token) if token else sessions.find(sign_in.session_id(request)))
+        session = await (
+            sessions.find_by_token(token) if token else sessions.find(sign_in.session_id(request))
+        )
         with acting_as(user=sessions.proxy.user_of(request)):
             return await handler(Context(request, session, await sessions.authenticate(session)))
 

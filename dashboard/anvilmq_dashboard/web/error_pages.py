@@ -38,7 +38,9 @@ def status_of(error: Exception) -> int:
 
 async def show(request: Request, error: Exception) -> Response:
     if isinstance(error, errors.Unauthenticated):
-        destination = url(request.url.path, **request.query_params) if request.method == "GET" else "/"
+        destination = (
+            url(request.url.path, **request.query_params) if request.method == "GET" else "/"
+        )
         return RedirectResponse(url("/login", next="" if destination == "/" else destination), 303)
     if isinstance(error, HTTPException):
         status, message = error.status_code, error.detail

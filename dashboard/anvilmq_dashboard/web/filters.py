@@ -76,12 +76,16 @@ def instant_ms(context: Context, name: str) -> int:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise HTTPException(400, f"The time {name!r} must be written as 2030-01-31T09:30, got {text!r}.") from None
+        raise HTTPException(
+            400, f"The time {name!r} must be written as 2030-01-31T09:30, got {text!r}."
+        ) from None
     return max(1, round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1_000))
 
 
 def queues(context: Context) -> ListQueuesRequest:
-    return ListQueuesRequest(name_prefix=context.param("prefix"), count_due_as_waiting=True, **paging(context))
+    return ListQueuesRequest(
+        name_prefix=context.param("prefix"), count_due_as_waiting=True, **paging(context)
+    )
 
 
 def groups(context: Context, default_queue: str = "") -> ListGroupsRequest:

@@ -11,7 +11,12 @@ class Problem(Exception):
     """A refused request. `reason` is a stable identifier, and `detail` gives the cause and a remedy."""
 
     def __init__(self, status: int, reason: str, detail: str, retry_after_s: int = 1) -> None:
-        self.status, self.reason, self.detail, self.retry_after_s = status, reason, detail, retry_after_s
+        self.status, self.reason, self.detail, self.retry_after_s = (
+            status,
+            reason,
+            detail,
+            retry_after_s,
+        )
 
     def response(self, method: str = "") -> JSONResponse:
         """Build the error response. `method` is the request's HTTP method, which decides the challenge of a 401."""
@@ -24,11 +29,13 @@ class Problem(Exception):
         }
         title = HTTPStatus(self.status).phrase
         body = {"title": title, "status": self.status, "reason": self.reason, "detail": self.detail}
-        response = JSONResponse(body, self.status, headers.get(self.status), "application/problem+json")
+        response = JSONResponse(
+            body, self.status, headers.get(self.status), "application/problem+json"
+        )
         if self.status == 401 and method == "POST":
-            # Some webhook senders send the password in their URL only after a Basic challenge. Only a POST gets one,
-            # because a browser would prompt for a password and then keep sending it. A browser's POST never gets
-            # here, because it is refused for its Origin header.
+            # Some webhook senders send the password in their URL only after a Basic challenge. Only
+            # a POST gets one, because a browser would prompt for a password and then keep sending
+            # it. A browser's POST never gets here, because it is refused for its Origin header.
             response.headers["www-authenticate"] = 'Basic realm="AnvilMQ"'
             response.headers.append("www-authenticate", "Bearer")
         return response

@@ -16,9 +16,10 @@ class TrustedProxy(NamedTuple):
 
     Attributes:
         header: The header that holds the user's own token.
-        groups_header: The header that lists the user's groups, separated by commas. It is used instead of `header` if
-            there are `group_tokens`.
-        group_tokens: Each group and the file that holds its token. The first of the user's groups in this list applies.
+        groups_header: The header that lists the user's groups, separated by commas. It is used
+            instead of `header` if there are `group_tokens`.
+        group_tokens: Each group and the file that holds its token. The first of the user's groups
+            in this list applies.
     """
 
     networks: Sequence[ipaddress.IPv4Network | ipaddress.IPv6Network] = ()
@@ -30,7 +31,11 @@ class TrustedProxy(NamedTuple):
         """Return the token of a request that comes directly from the proxy, or an empty string."""
         if not self._is_sender(request):
             return ""
-        token = self._group_token(request) if self.group_tokens else request.headers.get(self.header, "")
+        token = (
+            self._group_token(request)
+            if self.group_tokens
+            else request.headers.get(self.header, "")
+        )
         token = token.removeprefix("Bearer ").strip()
         return token if token.isascii() and token.isprintable() else ""
 
@@ -47,12 +52,18 @@ class TrustedProxy(NamedTuple):
         return any(address in network for network in self.networks)
 
     def _group_token(self, request: Request) -> str:
-        groups = {name.strip() for value in request.headers.getlist(self.groups_header) for name in value.split(",")}
+        groups = {
+            name.strip()
+            for value in request.headers.getlist(self.groups_header)
+            for name in value.split(",")
+        }
         for group, path in self.group_tokens:
             if group in groups:
                 try:
                     # The file is read each time, so that a rotated token applies without a restart.
                     return path.read_text(encoding="utf-8", errors="replace")
                 except OSError as error:
-                    raise HTTPException(500, f"Cannot read the token of group {group}: {error.strerror}.") from error
+                    raise HTTPException(
+                        500, f"Cannot read the token of group {group}: {error.strerror}."
+                    ) from error
         return ""

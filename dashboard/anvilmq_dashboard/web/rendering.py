@@ -22,7 +22,11 @@ _TEMPLATES: Final = jinja2.Environment(
 )
 _TEMPLATES.filters.update(formats.FILTERS)
 _TEMPLATES.globals.update(
-    url=formats.url, health=health, STATES=formats.STATES, WINDOWS=charts.WINDOWS, UNAVAILABLE=UNAVAILABLE
+    url=formats.url,
+    health=health,
+    STATES=formats.STATES,
+    WINDOWS=charts.WINDOWS,
+    UNAVAILABLE=UNAVAILABLE,
 )
 
 
@@ -31,6 +35,11 @@ def render(request: Request, template: str, status: int = 200, **values: Any) ->
         """Return this page's URL with some parameters changed, starting again at the first page of results."""
         return formats.url(request.url.path, **{**request.query_params, "page": "", **changes})
 
-    defaults = {"request": request, "query": request.query_params, "current_url": current_url, "info": None}
+    defaults = {
+        "request": request,
+        "query": request.query_params,
+        "current_url": current_url,
+        "info": None,
+    }
     html = _TEMPLATES.get_template(template).render(defaults | values)
     return HTMLResponse(prefix_links(html, request.scope["base_path"]), status)

@@ -53,13 +53,16 @@ class SecurityMiddleware:
             text = PlainTextResponse(f"{problem}\n", 400)
             return Problem(400, "HOST_NOT_ALLOWED", problem).response() if is_api else text
         if is_api and ("origin" in headers or "sec-fetch-site" in headers):
-            # A development server needs no token, so any page that its user visits could otherwise add jobs.
+            # A development server needs no token, so any page that its user visits could otherwise
+            # add jobs.
             detail = "web pages cannot call this API; call it from a server, without Origin and Sec-Fetch-Site"
             return Problem(403, "BROWSER_REQUEST", detail).response()
         if is_api:
             return self._api
         if scope["method"] not in {"GET", "HEAD"} and not _is_same_origin(headers):
-            return PlainTextResponse("The request was rejected because it did not come from a dashboard page.\n", 403)
+            return PlainTextResponse(
+                "The request was rejected because it did not come from a dashboard page.\n", 403
+            )
         return self._app
 
     def _host_problem(self, headers: Headers) -> str:
@@ -80,7 +83,8 @@ class SecurityMiddleware:
 
 
 def _is_same_origin(headers: Headers) -> bool:
-    # Pages cannot forge either header. Browsers send Sec-Fetch-Site only over HTTPS and to localhost.
+    # Pages cannot forge either header. Browsers send Sec-Fetch-Site only over HTTPS and to
+    # localhost.
     if site := headers.get("sec-fetch-site"):
         return site == "same-origin"
     return headers.get("origin") in {f"http://{headers['host']}", f"https://{headers['host']}"}

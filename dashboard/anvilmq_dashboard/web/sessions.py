@@ -36,7 +36,8 @@ class Sessions:
     """The open sessions.
 
     Args:
-        connect: Creates a connection that sends a token. None selects the token that the dashboard was started with.
+        connect: Creates a connection that sends a token. None selects the token that the dashboard
+            was started with.
         allow_anonymous: Whether to serve a broker that does not require tokens.
         timeout_s: Time limit for each call to the broker, or None for the SDK's defaults.
         proxy: The proxy whose requests carry their user's token, if any.
@@ -67,7 +68,9 @@ class Sessions:
         return self._link_key
 
     def is_link_key(self, key: str) -> bool:
-        return bool(self._link_key) and secrets.compare_digest(key.encode(), self._link_key.encode())
+        return bool(self._link_key) and secrets.compare_digest(
+            key.encode(), self._link_key.encode()
+        )
 
     async def find(self, session_id: str) -> Session:
         """Return a user's session. An unknown or expired ID gets a session that has no token."""
@@ -82,7 +85,9 @@ class Sessions:
             try:
                 await self.sign_in(token, session_id)
             except errors.Unauthenticated as error:
-                raise HTTPException(403, "The broker rejected the token that the proxy sent.") from error
+                raise HTTPException(
+                    403, "The broker rejected the token that the proxy sent."
+                ) from error
         return await self.find(session_id)
 
     async def authenticate(self, session: Session) -> GetServerInfoResponse:
@@ -104,13 +109,17 @@ class Sessions:
         try:
             caller = (await self.authenticate(session)).caller
             if not any(grant.scope == "read" for grant in caller.grants):
-                raise errors.PermissionDenied("This token does not have the read scope, which the dashboard needs.")
+                raise errors.PermissionDenied(
+                    "This token does not have the read scope, which the dashboard needs."
+                )
         except BaseException:
             await session.transport.close()
             raise
         session.token_name = caller.name
         session_id = session_id or secrets.token_urlsafe(32)
-        if self._sessions.setdefault(session_id, session) is not session:  # A concurrent request has signed in.
+        if (
+            self._sessions.setdefault(session_id, session) is not session
+        ):  # A concurrent request has signed in.
             await session.transport.close()
         if len(self._sessions) > MAX_SESSIONS:
             await self._evict()
@@ -119,7 +128,9 @@ class Sessions:
     async def _evict(self) -> None:
         """End the oldest session of the token that has the most, so that one user cannot sign out the others."""
         counts = Counter(session.token_name for session in self._sessions.values())
-        await self.sign_out(max(self._sessions, key=lambda key: counts[self._sessions[key].token_name]))
+        await self.sign_out(
+            max(self._sessions, key=lambda key: counts[self._sessions[key].token_name])
+        )
 
     async def sign_out(self, session_id: str) -> None:
         if session := self._sessions.pop(session_id, None):

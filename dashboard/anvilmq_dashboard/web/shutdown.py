@@ -50,7 +50,11 @@ class ShutdownMiddleware:
             if not limit.expired():
                 raise  # The timeout is the application's own.
             if not has_responded:
-                problem = Problem(503, "UNAVAILABLE", "the server is stopping; repeat the request with the same key")
+                problem = Problem(
+                    503,
+                    "UNAVAILABLE",
+                    "the server is stopping; repeat the request with the same key",
+                )
                 await problem.response()(scope, receive, send)
 
 

@@ -34,7 +34,9 @@ async def show_form(request: Request) -> Response:
     if key is None:
         return render(request, "login.html", problem="")
     if not sessions_of(request).is_link_key(key):
-        return _reject(request, "This link has expired. Use the one that the running dashboard printed.")
+        return _reject(
+            request, "This link has expired. Use the one that the running dashboard printed."
+        )
     return await _sign_in(request, None)
 
 
@@ -70,7 +72,9 @@ async def _sign_in(request: Request, token: str | None) -> Response:
     # The origin shows whether the browser uses HTTPS, even if a proxy terminates it.
     secure = request.headers.get("origin", "").startswith("https:")
     path = request.scope["base_path"] or "/"
-    response.set_cookie(_cookie_name(request), new_id, path=path, httponly=True, samesite="lax", secure=secure)
+    response.set_cookie(
+        _cookie_name(request), new_id, path=path, httponly=True, samesite="lax", secure=secure
+    )
     return response
 
 

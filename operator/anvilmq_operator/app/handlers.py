@@ -1,7 +1,7 @@
 """kopf handlers that forward watch events to the reconciler.
 
-We use raw event handlers. For create and update handlers, kopf would write bookkeeping data to every object, and an
-event older than that data would invoke the handler again with stale state.
+We use raw event handlers. For create and update handlers, kopf would write bookkeeping data to
+every object, and an event older than that data would invoke the handler again with stale state.
 """
 
 from __future__ import annotations
@@ -16,13 +16,17 @@ from anvilmq_operator.plan.run import needs_cancellation
 
 
 def register(
-    registry: kopf.OperatorRegistry, reconciler: Reconciler, kinds: tuple[str, ...], *, with_finalizer: bool
+    registry: kopf.OperatorRegistry,
+    reconciler: Reconciler,
+    kinds: tuple[str, ...],
+    *,
+    with_finalizer: bool,
 ) -> None:
     """Register the watch and deletion handlers.
 
-    If `with_finalizer` is true, deleting an unfinished FlowRun blocks until its flow is cancelled. Namespaced
-    installations must disable this. Deleting a namespace removes their RoleBinding first, so the finalizer could never
-    be removed.
+    If `with_finalizer` is true, deleting an unfinished FlowRun blocks until its flow is cancelled.
+    Namespaced installations must disable this. Deleting a namespace removes their RoleBinding
+    first, so the finalizer could never be removed.
     """
     for kind in kinds:
         if kind in model.WORKLOADS:
@@ -44,7 +48,12 @@ def register(
             await reconciler.finalize(body)
 
 
-def _watch(registry: kopf.OperatorRegistry, reconciler: Reconciler, kind: str, selector: tuple[str, str, str]) -> None:
+def _watch(
+    registry: kopf.OperatorRegistry,
+    reconciler: Reconciler,
+    kind: str,
+    selector: tuple[str, str, str],
+) -> None:
     @kopf.on.event(*selector, id="observe", registry=registry)
     async def observe(body: kopf.Body, type: str | None, **_: Any) -> None:
         reconciler.handle_event(kind, type, body)

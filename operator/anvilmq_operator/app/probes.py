@@ -20,7 +20,8 @@ LAG_FOR_MS: Final = 30_000
 class Probes:
     """HTTP server for probes and metrics.
 
-    The `why_unready` and `why_unhealthy` callbacks return a failure message, or an empty string if the check passes.
+    The `why_unready` and `why_unhealthy` callbacks return a failure message, or an empty string if
+    the check passes.
     """
 
     def __init__(
@@ -62,7 +63,9 @@ class Probes:
         return _probe_response(self._why_unready())
 
     async def _metrics(self, _: web.Request) -> web.Response:
-        return web.Response(body=self._telemetry.text(), headers={"Content-Type": "text/plain; version=0.0.4"})
+        return web.Response(
+            body=self._telemetry.text(), headers={"Content-Type": "text/plain; version=0.0.4"}
+        )
 
 
 class Lag:

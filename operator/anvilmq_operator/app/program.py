@@ -70,7 +70,11 @@ class Program:
         self._gaps = scope.Gaps()
         self.needs_restart = False
         self._probes = Probes(
-            settings.http_address, self._telemetry, self._clock, self._why_unready, self._why_unhealthy
+            settings.http_address,
+            self._telemetry,
+            self._clock,
+            self._why_unready,
+            self._why_unhealthy,
         )
 
     async def run(self) -> int:
@@ -80,7 +84,9 @@ class Program:
 
         self._watch_signals()
         port = await self._probes.start()
-        self._log.info("operator_started", http_port=port, namespaces=self._settings.watch_namespaces or "all")
+        self._log.info(
+            "operator_started", http_port=port, namespaces=self._settings.watch_namespaces or "all"
+        )
         background: list[asyncio.Task[None]] = [self._background("lag", self._probes.lag.run())]
         try:
             if await self._unless_stopped(self._wait_for_scope()):
@@ -155,14 +161,19 @@ class Program:
             return False
         self._gaps = gaps
         if gaps.kinds:
-            self._log.warning("kinds_not_served", missing=sorted(gaps.kinds), remedy="apply the crds/ directory")
+            self._log.warning(
+                "kinds_not_served", missing=sorted(gaps.kinds), remedy="apply the crds/ directory"
+            )
         if gaps.deployments:
             self._log.warning(
-                "deployments_not_accessible", remedy="upgrade the chart to use PostgreSQL or the dashboard"
+                "deployments_not_accessible",
+                remedy="upgrade the chart to use PostgreSQL or the dashboard",
             )
         if gaps.namespaces:
             remedy = "create them and upgrade the release, or remove them from watchNamespaces"
-            self._log.warning("namespaces_not_accessible", namespaces=sorted(gaps.namespaces), remedy=remedy)
+            self._log.warning(
+                "namespaces_not_accessible", namespaces=sorted(gaps.namespaces), remedy=remedy
+            )
         return True
 
     async def _restart_on_scope_change(self) -> None:
@@ -200,7 +211,9 @@ class Program:
     def _why_unready(self) -> str:
         if not self._watching.is_set():
             return "waiting for the CRDs to be installed and the watches to start"
-        return "" if self._reconciler.resync.is_listed else "waiting for the initial list of resources"
+        return (
+            "" if self._reconciler.resync.is_listed else "waiting for the initial list of resources"
+        )
 
     def _why_unhealthy(self) -> str:
         return self._failed

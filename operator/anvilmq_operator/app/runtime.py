@@ -43,11 +43,18 @@ class Backoffs:
         return (delay * random.uniform(0.8, 1.2) for delay in (1, 2, 3, 5, 8))
 
 
-async def run(settings: Settings, reconciler: Reconciler, stop: asyncio.Event, ready: asyncio.Event) -> None:
+async def run(
+    settings: Settings, reconciler: Reconciler, stop: asyncio.Event, ready: asyncio.Event
+) -> None:
     """Watch until SIGTERM, or until `stop` is set."""
     registry = kopf.OperatorRegistry()
     _Login(settings.access).register(registry)
-    handlers.register(registry, reconciler, settings.kinds + settings.workloads, with_finalizer=settings.is_clusterwide)
+    handlers.register(
+        registry,
+        reconciler,
+        settings.kinds + settings.workloads,
+        with_finalizer=settings.is_clusterwide,
+    )
     await kopf.operator(
         registry=registry,
         settings=kopf_settings(settings),
@@ -72,11 +79,13 @@ def kopf_identity(settings: Settings) -> Any:
 def kopf_settings(settings: Settings) -> kopf.OperatorSettings:
     """Build the kopf settings."""
     config = kopf.OperatorSettings()
-    # Storing progress in annotations would trigger Argo CD on every write and could exceed the size limit.
+    # Storing progress in annotations would trigger Argo CD on every write and could exceed the size
+    # limit.
     config.persistence.progress_storage = kopf.StatusProgressStorage(field="status.kopf.progress")
     config.persistence.diffbase_storage = NoDiffBase()
     config.persistence.finalizer = model.FINALIZER
-    # kopf starts one task per object, which keeps the last event in memory. Stop idle tasks quickly.
+    # kopf starts one task per object, which keeps the last event in memory. Stop idle tasks
+    # quickly.
     config.queueing.idle_timeout = 0.5
     # These timeouts detect watch connections that have silently died.
     config.watching.server_timeout = 300
@@ -114,10 +123,13 @@ class _Login:
         before, at = self._last
         # kopf exits if the same token is rejected again, so wait for the kubelet to renew it.
         if token == before and time.monotonic() - at < SAME_TOKEN_S:
-            raise kopf.TemporaryError("the service account token was rejected and has not been renewed yet", delay=2)
+            raise kopf.TemporaryError(
+                "the service account token was rejected and has not been renewed yet", delay=2
+            )
         self._last = (token, time.monotonic())
         session = aiohttp.ClientSession(
-            # Do not limit the connection pool, because each watch (one per kind and namespace) keeps a connection open.
+            # Do not limit the connection pool, because each watch (one per kind and namespace)
+            # keeps a connection open.
             connector=aiohttp.TCPConnector(limit=0, ssl=tls),
             headers={"Authorization": token} if token else {},
         )

@@ -25,24 +25,38 @@ class Gaps(msgspec.Struct, frozen=True):
 
     def narrow(self, settings: Settings) -> Settings | None:
         """Return the settings limited to what the operator can access, or None if it cannot run."""
-        namespaces = tuple(name for name in settings.watch_namespaces if name not in self.namespaces)
+        namespaces = tuple(
+            name for name in settings.watch_namespaces if name not in self.namespaces
+        )
         if self.kinds - OPTIONAL_KINDS or (self.namespaces and not namespaces):
             return None
         kinds = tuple(kind for kind in settings.kinds if kind not in self.kinds)
         workloads = ("StatefulSet",) if self.deployments else settings.workloads
-        return msgspec.structs.replace(settings, kinds=kinds, workloads=workloads, watch_namespaces=namespaces)
+        return msgspec.structs.replace(
+            settings, kinds=kinds, workloads=workloads, watch_namespaces=namespaces
+        )
 
 
 async def find_gaps(kube: Kube, settings: Settings) -> Gaps:
     """Check the CRDs and each configured namespace. Raises KubeError."""
     with broker_lane():
         kinds = frozenset(settings.kinds) - await kube.served_kinds()
-        denied = frozenset([name for name in settings.watch_namespaces if await _is_denied(kube, model.BROKER, name)])
-        accessible = [name for name in settings.watch_namespaces or ("default",) if name not in denied]
+        denied = frozenset(
+            [
+                name
+                for name in settings.watch_namespaces
+                if await _is_denied(kube, model.BROKER, name)
+            ]
+        )
+        accessible = [
+            name for name in settings.watch_namespaces or ("default",) if name not in denied
+        ]
         has_pools = model.WORKER_POOL in settings.kinds and model.WORKER_POOL not in kinds
         if has_pools and accessible and await _is_denied(kube, model.WORKER_POOL, accessible[0]):
             kinds |= {model.WORKER_POOL}  # The operator's Role comes from an older chart.
-        return Gaps(kinds, denied, bool(accessible) and await _is_denied(kube, "Deployment", accessible[0]))
+        return Gaps(
+            kinds, denied, bool(accessible) and await _is_denied(kube, "Deployment", accessible[0])
+        )
 
 
 async def _is_denied(kube: Kube, kind: str, namespace: str) -> bool:

@@ -17,7 +17,8 @@ from anvilmq_operator.settings import Access
 def api_client(access: Access, connections: int) -> ApiClient:
     """Create the client for ordinary requests. Raises SettingsInvalid if the kubeconfig is unusable."""
     configuration = load(access)
-    # Automatic retries could duplicate a write, and would occupy a request thread for several timeouts.
+    # Automatic retries could duplicate a write, and would occupy a request thread for several
+    # timeouts.
     configuration.retries = 0
     configuration.connection_pool_maxsize = connections
     client = ApiClient(configuration)
@@ -31,7 +32,11 @@ def api_client(access: Access, connections: int) -> ApiClient:
 def for_watches(access: Access) -> tuple[str, str, ssl.SSLContext]:
     """Return the server URL, the Authorization header and the TLS context."""
     configuration = load(access)
-    return configuration.host, configuration.get_api_key_with_prefix("BearerToken") or "", stream_context(configuration)
+    return (
+        configuration.host,
+        configuration.get_api_key_with_prefix("BearerToken") or "",
+        stream_context(configuration),
+    )
 
 
 def stream_context(configuration: Configuration) -> ssl.SSLContext:
@@ -43,8 +48,9 @@ def stream_context(configuration: Configuration) -> ssl.SSLContext:
 
 
 def _tls_context(configuration: Configuration) -> ssl.SSLContext:
-    # This verifies the chain and host name. Python 3.13's default context also sets VERIFY_X509_STRICT, which rejects
-    # the certificates of older clusters because they have no key identifiers.
+    # This verifies the chain and host name. Python 3.13's default context also sets
+    # VERIFY_X509_STRICT, which rejects the certificates of older clusters because they have no key
+    # identifiers.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if not configuration.ssl_ca_cert and configuration.host.startswith("https:"):
@@ -64,11 +70,20 @@ def _from_kubeconfig(access: Access) -> Configuration:
     load_file: Any = load_kube_config
     try:
         load_file(access.kubeconfig, access.context or None, configuration, persist_config=False)
-    except (ConfigException, OSError, TypeError, ValueError, AttributeError, yaml.YAMLError) as error:
+    except (
+        ConfigException,
+        OSError,
+        TypeError,
+        ValueError,
+        AttributeError,
+        yaml.YAMLError,
+    ) as error:
         raise SettingsInvalid([f"--kubeconfig: cannot load {access.kubeconfig}: {error}"]) from None
     if configuration.tls_server_name or not configuration.verify_ssl:
         raise SettingsInvalid(
-            ["--kubeconfig: remove tls-server-name and insecure-skip-tls-verify, which are not supported"]
+            [
+                "--kubeconfig: remove tls-server-name and insecure-skip-tls-verify, which are not supported"
+            ]
         )
     return configuration
 
@@ -79,7 +94,8 @@ def _from_service_account(access: Access) -> Configuration:
         configuration.ssl_ca_cert = str(access.ca_file)
 
     def read_token(into: Configuration) -> None:
-        # The kubelet renews the token about hourly. Reading it for every request is cheaper than handling a 401.
+        # The kubelet renews the token about hourly. Reading it for every request is cheaper than
+        # handling a 401.
         with contextlib.suppress(OSError):
             into.api_key["BearerToken"] = access.token_file.read_text(encoding="utf-8").strip()
 

@@ -1,6 +1,7 @@
 """Rate-limited posting of Kubernetes Events.
 
-Events repeat information from the status and the log, so they are dropped if they fail or exceed the rate limit.
+Events repeat information from the status and the log, so they are dropped if they fail or exceed
+the rate limit.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ class Events:
         self._tokens = float(BURST)
         self._filled_ms = clock.monotonic_ms()
 
-    async def post(self, resource: model.Resource, reason: str, message: str, *, warning: bool = False) -> None:
+    async def post(
+        self, resource: model.Resource, reason: str, message: str, *, warning: bool = False
+    ) -> None:
         """Post an Event about the resource, unless the rate limit is exceeded."""
         if not self._take_token():
             return
@@ -62,7 +65,13 @@ class Events:
         except KubeError as error:
             if error.is_namespace_terminating:
                 return
-            self._log.info("event_not_posted", kind=key.kind, namespace=key.namespace, name=key.name, code=error.code)
+            self._log.info(
+                "event_not_posted",
+                kind=key.kind,
+                namespace=key.namespace,
+                name=key.name,
+                code=error.code,
+            )
 
     def _take_token(self) -> bool:
         now = self._clock.monotonic_ms()

@@ -1,8 +1,8 @@
 """Async wrapper around the blocking Kubernetes client. Objects are plain JSON values.
 
-Requests run in a thread pool whose capacity is divided into two parts, called lanes. The broker lane is reserved for
-Brokers and periodic resyncs, so that they never wait behind thousands of other resources. The bulk lane serves all
-other requests.
+Requests run in a thread pool whose capacity is divided into two parts, called lanes. The broker
+lane is reserved for Brokers and periodic resyncs, so that they never wait behind thousands of other
+resources. The bulk lane serves all other requests.
 """
 
 from __future__ import annotations
@@ -79,7 +79,10 @@ class Kube:
         self._client: Any = _untyped(DynamicClient)(self._api, discoverer=lambda *_: None)
         self._resources = {kind: _resource(kind, self._client) for kind in _TABLE}
         self._executor = ThreadPoolExecutor(BULK_LANE + BROKER_LANE, thread_name_prefix="kube")
-        self._lanes = {"bulk": asyncio.Semaphore(BULK_LANE), "broker": asyncio.Semaphore(BROKER_LANE)}
+        self._lanes = {
+            "bulk": asyncio.Semaphore(BULK_LANE),
+            "broker": asyncio.Semaphore(BROKER_LANE),
+        }
 
     async def find(self, kind: str, namespace: str, name: str) -> dict[str, Any] | None:
         """Return the object, or None if it does not exist."""
@@ -120,12 +123,17 @@ class Kube:
                 return
 
     async def create(
-        self, kind: str, manifest: Mapping[str, Any], *, dry_run: bool = False, canonical: bool = False
+        self,
+        kind: str,
+        manifest: Mapping[str, Any],
+        *,
+        dry_run: bool = False,
+        canonical: bool = False,
     ) -> dict[str, Any]:
         """Create the object, or only validate it. Fails with a conflict if it already exists.
 
-        The API server stores a raw JSON field byte for byte. With `canonical`, the object is sent as YAML, so that the
-        server itself encodes that field.
+        The API server stores a raw JSON field byte for byte. With `canonical`, the object is sent
+        as YAML, so that the server itself encodes that field.
         """
         namespace = manifest["metadata"]["namespace"]
         return await self._call(
@@ -145,7 +153,9 @@ class Kube:
         resource = self._resources[manifest["kind"]]
         return await self._apply(resource, manifest, name=meta["name"], query_params=[_STRICT])
 
-    async def apply_status(self, resource: model.Resource, status: Mapping[str, Any]) -> dict[str, Any]:
+    async def apply_status(
+        self, resource: model.Resource, status: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Replace the resource's status. Fails with a conflict if the resource was recreated with a new UID."""
         key = resource.key
         body = {
@@ -154,21 +164,28 @@ class Kube:
             "metadata": {"name": key.name, "namespace": key.namespace, "uid": resource.uid},
             "status": dict(status),
         }
-        return await self._apply(_status_of(self._resources[key.kind], key.name), body, name="status")
+        return await self._apply(
+            _status_of(self._resources[key.kind], key.name), body, name="status"
+        )
 
     async def save_notice(self, key: model.Key, uid: str, notice: Mapping[str, Any]) -> None:
         """Write `status.notice`. It has its own field manager, so that `apply_status` leaves it alone."""
         await self._call(
             "patch",
             _status_of(self._resources[key.kind], key.name),
-            body={"metadata": {"uid": uid}, "status": {"notice": {name: one or None for name, one in notice.items()}}},
+            body={
+                "metadata": {"uid": uid},
+                "status": {"notice": {name: one or None for name, one in notice.items()}},
+            },
             name="status",
             namespace=key.namespace,
             content_type="application/merge-patch+json",
             field_manager=f"{MANAGER}-notices",
         )
 
-    async def patch(self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]) -> dict[str, Any]:
+    async def patch(
+        self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Apply a merge patch. Fails with a conflict if the patch contains an outdated resourceVersion."""
         return await self._call(
             "patch",
@@ -180,13 +197,21 @@ class Kube:
             field_manager=MANAGER,
         )
 
-    async def delete(self, kind: str, namespace: str, name: str, uid: str, *, cascade: str = "") -> None:
+    async def delete(
+        self, kind: str, namespace: str, name: str, uid: str, *, cascade: str = ""
+    ) -> None:
         """Delete the object if it still has this UID. `cascade` is the propagation policy for its dependents."""
-        body: dict[str, Any] = {"preconditions": {"uid": uid}, "apiVersion": "v1", "kind": "DeleteOptions"}
+        body: dict[str, Any] = {
+            "preconditions": {"uid": uid},
+            "apiVersion": "v1",
+            "kind": "DeleteOptions",
+        }
         if cascade:
             body["propagationPolicy"] = cascade
         try:
-            await self._call("delete", self._resources[kind], name=name, namespace=namespace, body=body)
+            await self._call(
+                "delete", self._resources[kind], name=name, namespace=namespace, body=body
+            )
         except KubeError as error:
             if not (error.is_not_found or error.is_conflict):
                 raise
@@ -205,7 +230,9 @@ class Kube:
         """Return the AnvilMQ kinds whose CRDs are installed."""
         try:
             response = await self._run(
-                "get", lambda: self._client.request("get", f"/apis/{model.API_VERSION}", **_OPTIONS), _decoded
+                "get",
+                lambda: self._client.request("get", f"/apis/{model.API_VERSION}", **_OPTIONS),
+                _decoded,
             )
         except KubeError as error:
             if error.is_not_found:
@@ -218,17 +245,22 @@ class Kube:
         self._executor.shutdown(wait=False, cancel_futures=True)
         self._api.rest_client.pool_manager.clear()
 
-    async def _apply(self, resource: Any, manifest: Mapping[str, Any], **arguments: Any) -> dict[str, Any]:
+    async def _apply(
+        self, resource: Any, manifest: Mapping[str, Any], **arguments: Any
+    ) -> dict[str, Any]:
         arguments |= {
             "body": _as_yaml(manifest),
             "namespace": manifest["metadata"]["namespace"],
-            # Without the charset, version 36 of the client would encode the text again, as a JSON string.
+            # Without the charset, version 36 of the client would encode the text again, as a JSON
+            # string.
             "content_type": "application/apply-patch+yaml; charset=utf-8",
             "field_manager": MANAGER,
             "force_conflicts": "true",
         }
         return await self._run(
-            "server_side_apply", lambda: self._client.patch(resource, **_OPTIONS, **arguments), _decoded
+            "server_side_apply",
+            lambda: self._client.patch(resource, **_OPTIONS, **arguments),
+            _decoded,
         )
 
     async def _call(self, verb: str, resource: Any, **arguments: Any) -> dict[str, Any]:
@@ -242,7 +274,9 @@ class Kube:
 
         async with self._lanes[_LANE.get()]:
             try:
-                response = await asyncio.get_running_loop().run_in_executor(self._executor, blocking)
+                response = await asyncio.get_running_loop().run_in_executor(
+                    self._executor, blocking
+                )
             except ApiException as error:
                 self._telemetry.api_requests.labels(verb, str(error.status or 0)).inc()
                 raise _failure(error) from None
@@ -301,7 +335,9 @@ def _decoded(data: bytes) -> dict[str, Any]:
     try:
         response = msgspec.json.decode(data or b"{}")
     except (msgspec.DecodeError, RecursionError):
-        response = json.loads(data)  # This is slower, but the operator lets it decode objects of any depth.
+        response = json.loads(
+            data
+        )  # This is slower, but the operator lets it decode objects of any depth.
     return response if isinstance(response, dict) else {}
 
 

@@ -31,10 +31,13 @@ class StuckRun(NamedTuple):
     cause: Verdict
 
 
-async def describe(brokers: Brokers, namespace: str, run_ids: Iterable[str]) -> dict[str, notice_bodies.Run]:
+async def describe(
+    brokers: Brokers, namespace: str, run_ids: Iterable[str]
+) -> dict[str, notice_bodies.Run]:
     """Fetch the details of runs for a notice, by ID. Runs that no longer exist are left out.
 
-    A notice must not wait for a broker, so any other error ends the loop with the runs that were fetched so far.
+    A notice must not wait for a broker, so any other error ends the loop with the runs that were
+    fetched so far.
     """
     described = {}
     for run_id in run_ids:
@@ -54,15 +57,19 @@ async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bod
         return notice_bodies.describe_job(job)
     request = flow_steps.whole_flow(run_id)
     request.include_source = True  # Also return the run's template and parameters.
-    return notice_bodies.describe_flow(await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request)))
+    return notice_bodies.describe_flow(
+        await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))
+    )
 
 
-async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]) -> dict[model.Key, StuckRun]:
+async def find_stuck(
+    brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]
+) -> dict[model.Key, StuckRun]:
     """Return a stuck run for each FlowRun or template that has one. Raises AnvilError or KubeError.
 
-    A run is stuck if one of its jobs has no worker, or is blocked. A worker reports an active job as blocked when it
-    makes no progress, as when its pod cannot start. Only queues with such jobs are searched, so a healthy namespace
-    costs one call.
+    A run is stuck if one of its jobs has no worker, or is blocked. A worker reports an active job
+    as blocked when it makes no progress, as when its pod cannot start. Only queues with such jobs
+    are searched, so a healthy namespace costs one call.
 
     Args:
         flow_runs: The key of each FlowRun, by its flow ID. A flow without a FlowRun is reported
@@ -72,7 +79,9 @@ async def find_stuck(brokers: Brokers, namespace: str, flow_runs: Mapping[str, m
     for queue in await _troubled_queues(brokers, namespace):
         jobs = await _oldest_jobs(brokers, namespace, queue)
         jobs = [job for job in jobs if job.flow_id and not job.scheduler]
-        templates = await _template_keys_by_flow(brokers, namespace, {job.flow_id for job in jobs} - flow_runs.keys())
+        templates = await _template_keys_by_flow(
+            brokers, namespace, {job.flow_id for job in jobs} - flow_runs.keys()
+        )
         for job in jobs:
             key = flow_runs.get(job.flow_id) or templates.get(job.flow_id)
             if key is not None and len(suspects) < _MAX_STUCK:
@@ -102,7 +111,9 @@ def _is_unserved(queue: queue_service_pb2.Queue) -> bool:
     return queue.counts.waiting > 0 and not queue.connected_workers and not queue.config.paused
 
 
-async def _oldest_jobs(brokers: Brokers, namespace: str, queue: queue_service_pb2.Queue) -> list[types_pb2.Job]:
+async def _oldest_jobs(
+    brokers: Brokers, namespace: str, queue: queue_service_pb2.Queue
+) -> list[types_pb2.Job]:
     """Return a queue's oldest blocked jobs if it has any, and otherwise its oldest waiting jobs."""
     # Blocked is not a state. A blocked job is an active job with a `blocked.reason`.
     state = types_pb2.JOB_STATE_ACTIVE if queue.blocked.job_id else types_pb2.JOB_STATE_WAITING
@@ -113,18 +124,26 @@ async def _oldest_jobs(brokers: Brokers, namespace: str, queue: queue_service_pb
         skip_total=True,
     )
     page = await brokers.call(namespace, "ListJobs", lambda admin: admin.list_jobs(request))
-    return [job for job in page.jobs if job.blocked.reason or job.state == types_pb2.JOB_STATE_WAITING]
+    return [
+        job for job in page.jobs if job.blocked.reason or job.state == types_pb2.JOB_STATE_WAITING
+    ]
 
 
-async def _template_keys_by_flow(brokers: Brokers, namespace: str, flow_ids: set[str]) -> dict[str, model.Key]:
+async def _template_keys_by_flow(
+    brokers: Brokers, namespace: str, flow_ids: set[str]
+) -> dict[str, model.Key]:
     """Map each flow ID to the key of its FlowTemplate. Flows without a template are left out."""
     if not flow_ids:
         return {}
     # `include_source` adds the name of each flow's template to the response.
     request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=flow_ids, include_source=True)
-    response = await brokers.call(namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request))
+    response = await brokers.call(
+        namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request)
+    )
     flows = [flow for flow in response.flows if flow.template]
-    return {flow.flow_id: model.Key(model.FLOW_TEMPLATE, namespace, flow.template) for flow in flows}
+    return {
+        flow.flow_id: model.Key(model.FLOW_TEMPLATE, namespace, flow.template) for flow in flows
+    }
 
 
 async def _get_job(brokers: Brokers, namespace: str, job_id: str) -> types_pb2.Job:

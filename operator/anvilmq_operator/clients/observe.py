@@ -48,7 +48,10 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
         _objects(kube, resource, spec), kube.find("PersistentVolumeClaim", namespace, n.CLAIM)
     )
     replicas = await _replicas(kube, namespace) if spec.storage.postgres else ()
-    stateful_set, deployment = objects.get(("StatefulSet", n.NAME)), objects.get(("Deployment", n.NAME))
+    stateful_set, deployment = (
+        objects.get(("StatefulSet", n.NAME)),
+        objects.get(("Deployment", n.NAME)),
+    )
     pod, warning = None, ""
     if stateful_set is not None and not pods.ready_replicas(stateful_set):
         pod = await kube.find("Pod", namespace, n.POD)
@@ -66,20 +69,31 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
     return Observed(resource, objects, claim, pod, tls, warning, replicas, log, spec.common_labels)
 
 
-async def _objects(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -> dict[Ref, Manifest]:
+async def _objects(
+    kube: Kube, resource: model.Resource, spec: model.BrokerSpec
+) -> dict[Ref, Manifest]:
     namespace = resource.key.namespace
     needed = [
         *REFS,
         *(POSTGRES_REFS if spec.storage.postgres else ()),
         *(DASHBOARD_REFS if spec.dashboard.enabled else ()),
     ]
-    # Objects of a disabled feature can remain only until a reconciliation completes, so skip them after that.
-    unused = [] if _is_reconciled(resource) else [ref for ref in (*POSTGRES_REFS, *DASHBOARD_REFS) if ref not in needed]
+    # Objects of a disabled feature can remain only until a reconciliation completes, so skip them
+    # after that.
+    unused = (
+        []
+        if _is_reconciled(resource)
+        else [ref for ref in (*POSTGRES_REFS, *DASHBOARD_REFS) if ref not in needed]
+    )
     responses = await asyncio.gather(
         *(kube.find(kind, namespace, name) for kind, name in needed),
         *(_leftover(kube, kind, namespace, name) for kind, name in unused),
     )
-    return {ref: {"kind": ref[0], **live} for ref, live in zip(needed + unused, responses, strict=True) if live}
+    return {
+        ref: {"kind": ref[0], **live}
+        for ref, live in zip(needed + unused, responses, strict=True)
+        if live
+    }
 
 
 def _is_reconciled(resource: model.Resource) -> bool:
@@ -112,7 +126,9 @@ async def _migration_log(kube: Kube, pod: Manifest | None) -> str:
     """Return the end of the log while the migration is running. Progress is optional, so errors are ignored."""
     if pod is not None and pods.pod_is_ready(pod):
         with contextlib.suppress(KubeError):
-            return await kube.log_tail(pod["metadata"]["namespace"], n.MIGRATION, migration.CONTAINER)
+            return await kube.log_tail(
+                pod["metadata"]["namespace"], n.MIGRATION, migration.CONTAINER
+            )
     return ""
 
 
@@ -125,19 +141,24 @@ async def last_warning(kube: Kube, subject: Mapping[str, Any]) -> str:
     meta = subject["metadata"]
     selector = f"involvedObject.uid={meta['uid']},reason!=ExternalProvisioning,reason!=Provisioning"
     try:
-        events = [event async for event in kube.list("Event", meta["namespace"], field_selector=selector)]
+        events = [
+            event async for event in kube.list("Event", meta["namespace"], field_selector=selector)
+        ]
     except KubeError:
         # A Role from an older chart cannot list Events, which must not stop reconciliation.
         return ""
     latest = max(
-        events, key=lambda event: (event.get("lastTimestamp") or "", event.get("type") == "Warning"), default={}
+        events,
+        key=lambda event: (event.get("lastTimestamp") or "", event.get("type") == "Warning"),
+        default={},
     )
     return str(latest.get("message", "")) if latest.get("type") == "Warning" else ""
 
 
 async def endpoint(kube: Kube, namespace: str, address: str) -> Endpoint | None:
     """Read the broker's connection details, or return None if its admin Secret does not exist."""
-    # Every other resource in the namespace needs this read, so it must not wait behind their API requests.
+    # Every other resource in the namespace needs this read, so it must not wait behind their API
+    # requests.
     with broker_lane():
         admin = await kube.find("Secret", namespace, n.ADMIN)
         if admin is None:

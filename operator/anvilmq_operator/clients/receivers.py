@@ -32,7 +32,10 @@ MAX_PAUSE_S: Final = 3_600
 _CAUSES: Final = (
     (TimeoutError, f"the receiver did not respond within {TIMEOUT_S} seconds"),
     (aiohttp.ClientSSLError, "the receiver's TLS certificate or protocol was not accepted"),
-    (aiohttp.ClientConnectorError, "cannot connect to the receiver; check its address and the operator's egress rules"),
+    (
+        aiohttp.ClientConnectorError,
+        "cannot connect to the receiver; check its address and the operator's egress rules",
+    ),
 )
 
 
@@ -51,8 +54,8 @@ class Receiver(NamedTuple):
 async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | None:
     """Return the receiver that a namespace's notices go to, or None if there is none. Raises Refused.
 
-    A namespace can name its own in a Secret, but only if the Helm chart lists the allowed hosts. Otherwise, the
-    receiver comes from the chart's Secret, which is mounted in the operator's pod.
+    A namespace can name its own in a Secret, but only if the Helm chart lists the allowed hosts.
+    Otherwise, the receiver comes from the chart's Secret, which is mounted in the operator's pod.
     """
     try:
         secret = await kube.find("Secret", namespace, SECRET) if settings.notice_hosts else None
@@ -62,13 +65,21 @@ async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | Non
         directory = settings.notice_secret
         if not directory:
             return None
-        return _parse(await asyncio.to_thread(_read_mounted_secret, Path(directory)), "the chart's Secret")
+        return _parse(
+            await asyncio.to_thread(_read_mounted_secret, Path(directory)), "the chart's Secret"
+        )
     values = {name: base64.b64decode(value) for name, value in (secret.get("data") or {}).items()}
     receiver = _parse(values, f"Secret {SECRET}")
-    # The request uses this same parsed URL, so it cannot reach another host than the one that is checked.
-    if not any(fnmatchcase(receiver.url.raw_host or "", pattern.lower()) for pattern in settings.notice_hosts):
+    # The request uses this same parsed URL, so it cannot reach another host than the one that is
+    # checked.
+    if not any(
+        fnmatchcase(receiver.url.raw_host or "", pattern.lower())
+        for pattern in settings.notice_hosts
+    ):
         allowed = ", ".join(settings.notice_hosts)[:500]
-        raise Refused(f"the host in Secret {SECRET} is not in the chart's notices.allowedHosts, which are {allowed}")
+        raise Refused(
+            f"the host in Secret {SECRET} is not in the chart's notices.allowedHosts, which are {allowed}"
+        )
     return receiver
 
 
@@ -86,7 +97,9 @@ class Sender:
         """Send a notice, or raise Refused. After a response with Retry-After, later calls fail until that time."""
         await self._await_turn(receiver.url)
         if self._clock.monotonic_ms() < self._paused_until_ms.get(receiver.url, -math.inf):
-            raise Refused("the receiver asked for a pause with Retry-After; the notice is sent when that ends")
+            raise Refused(
+                "the receiver asked for a pause with Retry-After; the notice is sent when that ends"
+            )
         status, retry_after = await _post(receiver, body)
         if 200 <= status < 300:
             return
@@ -98,8 +111,12 @@ class Sender:
         """Reserve the next free time for a request to this URL, and sleep until then."""
         now_ms = self._clock.monotonic_ms()
         # Drop the times that have passed, so that these maps do not grow forever.
-        self._next_turn_ms = {other: at_ms for other, at_ms in self._next_turn_ms.items() if at_ms > now_ms}
-        self._paused_until_ms = {other: at_ms for other, at_ms in self._paused_until_ms.items() if at_ms > now_ms}
+        self._next_turn_ms = {
+            other: at_ms for other, at_ms in self._next_turn_ms.items() if at_ms > now_ms
+        }
+        self._paused_until_ms = {
+            other: at_ms for other, at_ms in self._paused_until_ms.items() if at_ms > now_ms
+        }
         turn_ms = self._next_turn_ms.get(url, now_ms)
         self._next_turn_ms[url] = turn_ms + self._pace_ms
         await asyncio.sleep((turn_ms - now_ms) / 1_000)
@@ -134,7 +151,11 @@ async def _post(receiver: Receiver, body: Mapping[str, Any]) -> tuple[int, str]:
         async with (
             aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S)) as session,
             session.post(
-                receiver.url, json=body, headers=headers, allow_redirects=False, proxy=proxy_for(str(receiver.url))
+                receiver.url,
+                json=body,
+                headers=headers,
+                allow_redirects=False,
+                proxy=proxy_for(str(receiver.url)),
             ) as response,
         ):
             return response.status, response.headers.get("Retry-After", "")

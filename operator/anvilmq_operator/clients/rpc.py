@@ -80,13 +80,25 @@ class Brokers:
     async def template(self, namespace: str, name: str) -> flow_template_service_pb2.FlowTemplate:
         """Return the broker's copy of a template. Raises AnvilError."""
         request = flow_template_service_pb2.GetFlowTemplateRequest(name=name)
-        return (await self.call(namespace, "GetFlowTemplate", lambda admin: admin.get_flow_template(request))).template
+        return (
+            await self.call(
+                namespace, "GetFlowTemplate", lambda admin: admin.get_flow_template(request)
+            )
+        ).template
 
-    async def definitions(self, namespace: str, **filters: Any) -> list[system_service_pb2.Definition]:
+    async def definitions(
+        self, namespace: str, **filters: Any
+    ) -> list[system_service_pb2.Definition]:
         """List the owned definitions in the namespace's broker. `filters` are fields of ListDefinitionsRequest."""
         request = system_service_pb2.ListDefinitionsRequest(page_size=PAGE, **filters)
-        fetch = partial(self.call, namespace, "ListDefinitions", lambda admin: admin.list_definitions(request))
-        return [definition async for page in all_pages(request, fetch) for definition in page.definitions]
+        fetch = partial(
+            self.call, namespace, "ListDefinitions", lambda admin: admin.list_definitions(request)
+        )
+        return [
+            definition
+            async for page in all_pages(request, fetch)
+            for definition in page.definitions
+        ]
 
     async def accepts(self, namespace: str, token: str, replica: str = "") -> bool:
         """Return whether the namespace's broker accepts the token. `replica` is the address of one pod to ask."""
@@ -94,10 +106,14 @@ class Brokers:
         if known is None:
             return False
         if replica:
-            known = msgspec.structs.replace(known, address=replica, server_name=known.address.rpartition(":")[0])
+            known = msgspec.structs.replace(
+                known, address=replica, server_name=known.address.rpartition(":")[0]
+            )
         transport = self._connect(msgspec.structs.replace(known, token=token))
         try:
-            await Admin(transport, timeout_s=DEADLINE_S).get_server_info(system_service_pb2.GetServerInfoRequest())
+            await Admin(transport, timeout_s=DEADLINE_S).get_server_info(
+                system_service_pb2.GetServerInfoRequest()
+            )
         except errors.AnvilError:
             return False
         finally:
@@ -107,7 +123,8 @@ class Brokers:
     async def refresh_endpoint(self, namespace: str) -> None:
         """Drop the channel if the endpoint has changed.
 
-        A channel with outdated TLS settings retries forever, and its errors look the same as a broker outage.
+        A channel with outdated TLS settings retries forever, and its errors look the same as a
+        broker outage.
         """
         known = self._open.get(namespace)
         if known is not None and await self._load(namespace) != known[0]:
@@ -130,7 +147,9 @@ class Brokers:
             if connection is None:
                 endpoint = await self._load(namespace)
                 if endpoint is None:
-                    raise errors.Unavailable("Secret anvilmq-admin does not exist yet", outcome="not_sent")
+                    raise errors.Unavailable(
+                        "Secret anvilmq-admin does not exist yet", outcome="not_sent"
+                    )
                 connection = self._open[namespace] = (endpoint, self._connect(endpoint))
         return Admin(connection[1], timeout_s=DEADLINE_S)
 

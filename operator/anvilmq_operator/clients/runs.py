@@ -26,10 +26,14 @@ class Inspection(NamedTuple):
     slot_wait: str = ""
 
 
-async def summaries(brokers: Brokers, namespace: str, ids: list[str]) -> dict[str, flow_service_pb2.FlowSummary]:
+async def summaries(
+    brokers: Brokers, namespace: str, ids: list[str]
+) -> dict[str, flow_service_pb2.FlowSummary]:
     """Return the summaries of those flows that exist. Raises AnvilError."""
     request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=ids)
-    response = await brokers.call(namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request))
+    response = await brokers.call(
+        namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request)
+    )
     return {flow.flow_id: flow for flow in response.flows}
 
 
@@ -39,13 +43,17 @@ async def unfinished_flow(
     """Return a flow's tree, or None if the flow has finished or no longer exists. Raises AnvilError."""
     request = flow_service_pb2.GetFlowRequest(job_id=flow_id, max_children=max_children)
     try:
-        root = (await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))).root
+        root = (
+            await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))
+        ).root
     except errors.NotFound:
         return None
     return None if root.job.finished_at_ms else root
 
 
-async def inspect_job(brokers: Brokers, namespace: str, job_id: str, pooled: Collection[str]) -> Inspection:
+async def inspect_job(
+    brokers: Brokers, namespace: str, job_id: str, pooled: Collection[str]
+) -> Inspection:
     """Inspect a single job. Raises AnvilError."""
     request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
     try:
@@ -55,7 +63,9 @@ async def inspect_job(brokers: Brokers, namespace: str, job_id: str, pooled: Col
     return Inspection(bool(job.finished_at_ms), blockers.of(job, pooled))
 
 
-async def inspect_flow(brokers: Brokers, namespace: str, flow_id: str, pooled: Collection[str]) -> Inspection:
+async def inspect_flow(
+    brokers: Brokers, namespace: str, flow_id: str, pooled: Collection[str]
+) -> Inspection:
     """Inspect a flow, and return its first blocker. Raises AnvilError."""
     if (root := await unfinished_flow(brokers, namespace, flow_id)) is None:
         return Inspection(is_finished=True)
@@ -65,10 +75,17 @@ async def inspect_flow(brokers: Brokers, namespace: str, flow_id: str, pooled: C
     return Inspection(is_finished=False, slot_wait=steps.awaited_slot(root))
 
 
-async def flow_warnings(brokers: Brokers, namespace: str, root: flow_service_pb2.FlowTree) -> list[str]:
+async def flow_warnings(
+    brokers: Brokers, namespace: str, root: flow_service_pb2.FlowTree
+) -> list[str]:
     """Return the first distinct warnings in a graph's log, which only some kinds of step can cause. Raises AnvilError."""
-    if not any(child.step.conditional or child.step.template or child.step.cleanup for child in root.children):
+    if not any(
+        child.step.conditional or child.step.template or child.step.cleanup
+        for child in root.children
+    ):
         return []
     request = job_service_pb2.ListJobLogsRequest(job_id=root.job.job_id)
     log = await brokers.call(namespace, "ListJobLogs", lambda admin: admin.list_job_logs(request))
-    return list(dict.fromkeys(line.line for line in log.lines if line.level == "warning"))[:MAX_WARNINGS]
+    return list(dict.fromkeys(line.line for line in log.lines if line.level == "warning"))[
+        :MAX_WARNINGS
+    ]

@@ -54,6 +54,9 @@ class StatusWriter:
     def _remember(self, kind: str, fields: set[str]) -> None:
         for name in fields - self.undeclared(kind):
             structlog.get_logger("anvilmq.operator").warning(
-                "crd_outdated", kind=kind, field=f"status.{name}", remedy="apply the crds/ directory"
+                "crd_outdated",
+                kind=kind,
+                field=f"status.{name}",
+                remedy="apply the crds/ directory",
             )
             self._retry_at_ms[kind][name] = self._clock.monotonic_ms() + RETRY_MS

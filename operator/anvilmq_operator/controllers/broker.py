@@ -18,7 +18,15 @@ from anvilmq_operator.controllers.upgrades import Step
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
-from anvilmq_operator.plan import broker_status, definition, drift, image_changes, migration, pods, view
+from anvilmq_operator.plan import (
+    broker_status,
+    definition,
+    drift,
+    image_changes,
+    migration,
+    pods,
+    view,
+)
 from anvilmq_operator.plan.broker_status import Outcome
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
@@ -37,18 +45,18 @@ MIGRATION_POLL_S: Final = 2.0
 _RETRIED_AT: Final = f"{model.GROUP}/retried-at"
 _RETRIED_STALLS: Final = (Reason.MIGRATION_FAILED, Reason.REQUEST_DENIED, Reason.TOKENS_INVALID)
 """Problems that are fixed outside the Broker, in objects that the operator does not watch."""
-_EXPANSION_UNSUPPORTED: Final = (
-    "the storage class does not allow volume expansion; enable it, then edit the Broker or wait up to an hour"
-)
+_EXPANSION_UNSUPPORTED: Final = "the storage class does not allow volume expansion; enable it, then edit the Broker or wait up to an hour"
 
 
 async def reconcile(ctx: Context, key: model.Key) -> None:
     """Create or update the Broker's objects and write its status. Raises KubeError or AnvilError.
 
-    Brokers get a new default image a few at a time. One that cannot be reconciled is marked with `set_blocked`, so
-    that the others do not wait for it.
+    Brokers get a new default image a few at a time. One that cannot be reconciled is marked with
+    `set_blocked`, so that the others do not wait for it.
     """
-    with kube.broker_lane():  # Use the API threads that are reserved for Brokers, which other kinds cannot fill.
+    with (
+        kube.broker_lane()
+    ):  # Use the API threads that are reserved for Brokers, which other kinds cannot fill.
         resource = await observe.resource(ctx.kube, key)
         if resource is None:
             await handle_deleted(ctx, key.namespace)
@@ -65,7 +73,9 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
         except model.Malformed as error:
             ctx.upgrades.set_blocked(key.namespace)
             verdict = Verdict(Reason.INVALID_SPEC, str(error))
-            await _write(ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms()))
+            await _write(
+                ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms())
+            )
             return
         try:
             await _Reconciliation(ctx, resource, spec).run()
@@ -73,7 +83,9 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
             if error.is_denied:
                 ctx.upgrades.set_blocked(key.namespace)
                 verdict = Verdict(Reason.REQUEST_DENIED, error.message)
-                await _write(ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms()))
+                await _write(
+                    ctx, resource, broker_status.stalled(resource, verdict, ctx.clock.wall_ms())
+                )
             raise
 
 
@@ -99,7 +111,9 @@ def _effective(ctx: Context, spec: model.BrokerSpec) -> EffectiveBroker:
     """Return the spec with the operator's defaults applied."""
     settings = ctx.settings
     operator_namespace, _, _ = settings.manager.partition("/")  # The format is NAMESPACE/RELEASE.
-    return model.effective(spec, settings.broker_defaults, settings.broker_image, operator_namespace)
+    return model.effective(
+        spec, settings.broker_defaults, settings.broker_image, operator_namespace
+    )
 
 
 class _Reconciliation:
@@ -126,7 +140,8 @@ class _Reconciliation:
         observed = None
         upgrade = None  # The image to use and the state of its upgrade, as the first pass decides.
         acted = False
-        # Each pass reads the objects and changes them. The loop ends early when a pass changes nothing.
+        # Each pass reads the objects and changes them. The loop ends early when a pass changes
+        # nothing.
         for _ in range(MAX_PASSES):
             observed = await observe.broker(self._ctx.kube, self._resource, self._broker.spec)
             if (blocker := plan.blocked(observed)) is not None:
@@ -138,14 +153,18 @@ class _Reconciliation:
                 observed = msgspec.structs.replace(observed, broker=self._resource)
             # A backup precedes a change of image. Change nothing while it runs, because a restart
             # would end it. If the pod lacks the backup's location, go on, so that it gets that.
-            if upgrade.is_backing_up and image_changes.has_backup_location(observed, self._broker.spec):
+            if upgrade.is_backing_up and image_changes.has_backup_location(
+                observed, self._broker.spec
+            ):
                 break
             # A new pod could not start with an invalid `spec.backup`, so change nothing if the
             # running broker rejects it. Only the first pass asks.
             is_first_pass = not acted
             if is_first_pass and await self._rejects_backup_settings(observed):
                 if upgrade.is_backing_up:
-                    self._ctx.upgrades.backups.fail(self._namespace, "the previous image rejects spec.backup")
+                    self._ctx.upgrades.backups.fail(
+                        self._namespace, "the previous image rejects spec.backup"
+                    )
                 break
             acted = await self._act(observed)
             if not acted:
@@ -170,7 +189,11 @@ class _Reconciliation:
         wait_message = self._replace_stall_with_upgrade_wait()
         if not wait_message and upgrade.is_backing_up:
             wait_message = upgrade.condition.message
-        storage = await self._fetch_storage() if version and self._broker.spec.backup is not None else None
+        storage = (
+            await self._fetch_storage()
+            if version and self._broker.spec.backup is not None
+            else None
+        )
         # Only a Broker on PostgreSQL has a Deployment, whose replicas each report their state.
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
         outcome = Outcome(
@@ -186,7 +209,9 @@ class _Reconciliation:
             awaited=wait_message,
         )
         now = self._ctx.clock.wall_ms()
-        await self._finish(observed, broker_status.status(observed, self._broker, outcome, now), outcome)
+        await self._finish(
+            observed, broker_status.status(observed, self._broker, outcome, now), outcome
+        )
 
     async def _choose_image(self, observed: plan.Observed) -> Step:
         """Advance the Broker's upgrade, and put the image to use now into `self._broker`.
@@ -220,16 +245,19 @@ class _Reconciliation:
         is_already_saved = ctx.upgrades.with_records(before, dict(before.status)) == before.status
         if is_already_saved:
             return
-        # `seen=False` leaves observedGeneration unchanged, because the spec has not been acted on yet.
+        # `seen=False` leaves observedGeneration unchanged, because the spec has not been acted on
+        # yet.
         status = view.with_conditions(before, (step.condition,), ctx.clock.wall_ms(), seen=False)
         status = ctx.upgrades.with_records(before, status)
         await ctx.write_status(before, status)
         self._resource = msgspec.structs.replace(before, status=status)
-        # An outdated CRD drops the status fields that it does not declare. The progress would then look new at each
-        # reconciliation, and its Events would be repeated.
+        # An outdated CRD drops the status fields that it does not declare. The progress would then
+        # look new at each reconciliation, and its Events would be repeated.
         is_crd_outdated = bool(ctx.statuses.undeclared(model.BROKER))
         if not is_crd_outdated:
-            await broker_events.post_upgrade(ctx.events, before, status, has_backups=bool(self._broker.spec.backup))
+            await broker_events.post_upgrade(
+                ctx.events, before, status, has_backups=bool(self._broker.spec.backup)
+            )
 
     def _replace_stall_with_upgrade_wait(self) -> str:
         """Report a wait instead of an error if the broker is too old but will soon be upgraded.
@@ -250,7 +278,9 @@ class _Reconciliation:
         field = "api" if options.api else "logUrl" if options.enabled and options.log_url else ""
         if version and field and "http_api" not in self._ctx.registry.features[self._namespace]:
             problem = f"the image of version {version} does not support it; set a newer spec.image"
-            self._stalled = self._stalled or Verdict(Reason.BROKER_TOO_OLD, f"spec.dashboard.{field}: {problem}")
+            self._stalled = self._stalled or Verdict(
+                Reason.BROKER_TOO_OLD, f"spec.dashboard.{field}: {problem}"
+            )
 
     async def _rejects_backup_settings(self, observed: plan.Observed) -> bool:
         """Return whether the running broker rejects the schedule or the `restoreHold` of `spec.backup`.
@@ -262,7 +292,8 @@ class _Reconciliation:
             return False
         containers = observed.stateful_set["spec"]["template"]["spec"]["containers"]
         if all(container["image"] != self._broker.image for container in containers):
-            # Skip the check during an upgrade, because the new image may accept syntax that the old one rejects.
+            # Skip the check during an upgrade, because the new image may accept syntax that the old
+            # one rejects.
             return False
         has_responded = spec.backup.restore_hold and await self._fetch_version()
         if has_responded and "restore_hold" not in self._ctx.registry.features[self._namespace]:
@@ -281,11 +312,19 @@ class _Reconciliation:
     async def _retry_pod_creation(self, observed: plan.Observed) -> None:
         """Patch the StatefulSet once per minute while Kubernetes refuses to create its pod.
 
-        Each patch triggers a retry. The StatefulSet controller would otherwise back off for up to 16 minutes.
+        Each patch triggers a retry. The StatefulSet controller would otherwise back off for up to
+        16 minutes.
         """
-        if observed.pod is None and observed.warning and observed.stateful_set is not None and not self._stalled:
+        if (
+            observed.pod is None
+            and observed.warning
+            and observed.stateful_set is not None
+            and not self._stalled
+        ):
             minute = conditions.rfc3339(self._ctx.clock.wall_ms() // 60_000 * 60_000)
-            if (observed.stateful_set["metadata"].get("annotations") or {}).get(_RETRIED_AT) != minute:
+            if (observed.stateful_set["metadata"].get("annotations") or {}).get(
+                _RETRIED_AT
+            ) != minute:
                 patch = {"metadata": {"annotations": {_RETRIED_AT: minute}}}
                 await self._ctx.kube.patch("StatefulSet", self._namespace, n.NAME, patch)
 
@@ -301,7 +340,9 @@ class _Reconciliation:
         before = self._ctx.expansion_rejected.get(self._namespace)
         now = self._ctx.clock.monotonic_ms()
         rejected = before is not None and before.is_active(self._resource, now)
-        actions = plan.unlabel(observed.broker) + self._plan(observed, tokens, expansion_rejected=rejected)
+        actions = plan.unlabel(observed.broker) + self._plan(
+            observed, tokens, expansion_rejected=rejected
+        )
         if rejected:
             self._stalled = Verdict(Reason.EXPANSION_REFUSED, _EXPANSION_UNSUPPORTED)
         changed = False
@@ -321,14 +362,22 @@ class _Reconciliation:
                 return False
         return changed
 
-    def _plan(self, observed: plan.Observed, tokens: t.Tokens, *, expansion_rejected: bool) -> list[plan.Action]:
+    def _plan(
+        self, observed: plan.Observed, tokens: t.Tokens, *, expansion_rejected: bool
+    ) -> list[plan.Action]:
         if migration.is_needed(observed, self._broker):
-            return migration.decide(observed, self._broker, tokens, expansion_rejected=expansion_rejected)
+            return migration.decide(
+                observed, self._broker, tokens, expansion_rejected=expansion_rejected
+            )
         if not self._broker.uses_postgres:
-            return plan.on_volume(observed, self._broker, tokens, expansion_rejected=expansion_rejected)
+            return plan.on_volume(
+                observed, self._broker, tokens, expansion_rejected=expansion_rejected
+            )
         secret = observed.objects.get(("Secret", n.LINK))
         files = {name: t.decoded(secret, name) for name in certificates.FILES}
-        return plan.on_postgres(observed, self._broker, tokens, certificates.ensure(files, self._ctx.clock.wall_ms()))
+        return plan.on_postgres(
+            observed, self._broker, tokens, certificates.ensure(files, self._ctx.clock.wall_ms())
+        )
 
     async def _execute(self, action: plan.Action, observed: plan.Observed) -> bool:
         """Execute the action and return whether it changed anything."""
@@ -339,13 +388,17 @@ class _Reconciliation:
                 after = await api.apply(manifest)
                 return before is None or not drift.is_unchanged(before, after)
             case plan.Delete(kind, name, uid, orphan):
-                await api.delete(kind, self._namespace, name, uid, cascade="Orphan" if orphan else "")
+                await api.delete(
+                    kind, self._namespace, name, uid, cascade="Orphan" if orphan else ""
+                )
             case plan.PatchClaim(patch):
                 await api.patch("PersistentVolumeClaim", self._namespace, n.CLAIM, patch)
             case plan.Unlabel(label):
                 patch = {"metadata": {"labels": {label: None}}}
                 await api.patch(model.BROKER, self._namespace, model.BROKER_NAME, patch)
-                labels = {name: value for name, value in self._resource.labels.items() if name != label}
+                labels = {
+                    name: value for name, value in self._resource.labels.items() if name != label
+                }
                 self._resource = msgspec.structs.replace(self._resource, labels=labels)
         return True
 
@@ -359,8 +412,8 @@ class _Reconciliation:
         if (
             tokens.is_rotating
             and observed.serves
-            # A mounted Secret takes about a minute to update. Publishing the new token before then would lock out
-            # clients.
+            # A mounted Secret takes about a minute to update. Publishing the new token before then
+            # would lock out clients.
             and await self._all_replicas_accept(observed, tokens.next_binding)
         ):
             tokens = tokens.published()
@@ -373,7 +426,11 @@ class _Reconciliation:
         addresses = pods.addresses(filter(pods.pod_is_ready, observed.replicas), n.GRPC_PORT)
         if len(addresses) <= 1:
             return await accepts(self._namespace, token)
-        return all(await asyncio.gather(*(accepts(self._namespace, token, address) for address in addresses)))
+        return all(
+            await asyncio.gather(
+                *(accepts(self._namespace, token, address) for address in addresses)
+            )
+        )
 
     def _detect_stall(self, observed: plan.Observed) -> None:
         """Detect storage mismatches and startup failures that require the user to edit the Broker."""
@@ -384,7 +441,8 @@ class _Reconciliation:
             return
         if difference := plan.mismatch(observed, self._broker):
             self._stalled = Verdict(
-                Reason.STORAGE_CLASS_MISMATCH, f"{difference}; an existing volume cannot be changed, so update the spec"
+                Reason.STORAGE_CLASS_MISMATCH,
+                f"{difference}; an existing volume cannot be changed, so update the spec",
             )
             return
         reason, message = pods.termination_reason(observed.pod)
@@ -400,9 +458,7 @@ class _Reconciliation:
             )
         except errors.AnvilError as error:
             self._ctx.log.info("broker_silent", namespace=self._namespace, error=str(error))
-            self._connection_error = (
-                f"the pod is ready, but the operator cannot reach it; check DNS and network policies: {error}"
-            )
+            self._connection_error = f"the pod is ready, but the operator cannot reach it; check DNS and network policies: {error}"
             await self._ctx.brokers.refresh_endpoint(self._namespace)
             return ""
         self._ctx.registry.features[self._namespace] = frozenset(info.features)
@@ -429,14 +485,23 @@ class _Reconciliation:
         self._ctx.upgrades.set_blocked(self._namespace)
         if blocker.conflict:
             verdict = Verdict(Reason.NAME_CONFLICT, blocker.message)
-            await _write(self._ctx, self._resource, broker_status.stalled(self._resource, verdict, now))
+            await _write(
+                self._ctx, self._resource, broker_status.stalled(self._resource, verdict, now)
+            )
             return
         self._requeue_with_backoff(DELETION_RECHECK_S)
-        # A ready Broker keeps its status. That happens when a volume expansion recreates the StatefulSet but not the pod.
+        # A ready Broker keeps its status. That happens when a volume expansion recreates the
+        # StatefulSet but not the pod.
         if view.broker_view(self._resource, None).state is not BrokerState.READY:
-            await _write(self._ctx, self._resource, broker_status.provisioning(self._resource, blocker.message, now))
+            await _write(
+                self._ctx,
+                self._resource,
+                broker_status.provisioning(self._resource, blocker.message, now),
+            )
 
-    async def _finish(self, observed: plan.Observed, status: dict[str, Any], outcome: Outcome) -> None:
+    async def _finish(
+        self, observed: plan.Observed, status: dict[str, Any], outcome: Outcome
+    ) -> None:
         """Write the status, post Events, and requeue the Broker if it has not converged."""
         await _write(self._ctx, self._resource, status)
         await broker_events.post_changes(self._ctx.events, self._resource, status)
@@ -454,13 +519,18 @@ class _Reconciliation:
         is_unreachable = has_ready_pod and not outcome.version
         has_changed_objects = outcome.acted
         if has_changed_objects or is_unreachable or has_no_leader or awaits_outside_fix:
-            # Back off, because another controller that undoes our changes could cause a constant stream of writes.
+            # Back off, because another controller that undoes our changes could cause a constant
+            # stream of writes.
             self._requeue_with_backoff(self._ctx.settings.poll_seconds)
             return
         self._ctx.broker_backoff.forget(self._namespace)
-        # Poll in the remaining cases, because the operator does not watch pods, claims, Events or the broker's own state.
+        # Poll in the remaining cases, because the operator does not watch pods, claims, Events or
+        # the broker's own state.
         is_starting = not has_ready_pod and conditions.is_true(status, Condition.RECONCILING)
-        is_changing = conditions.reason_of(status, Condition.RECONCILING) in (Reason.MIGRATING, Reason.ROLLING_OUT)
+        is_changing = conditions.reason_of(status, Condition.RECONCILING) in (
+            Reason.MIGRATING,
+            Reason.ROLLING_OUT,
+        )
         awaits_new_token = outcome.rotating
         is_paused_by_restore = outcome.restore_held_at_ms != 0
         is_in_progress = is_starting or is_changing or awaits_new_token or is_paused_by_restore
@@ -469,16 +539,25 @@ class _Reconciliation:
             self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
 
     def _requeue_with_backoff(self, first_s: float) -> None:
-        self._ctx.queue.add(self._resource.key, self._ctx.broker_backoff.next_s(self._namespace, first_s))
+        self._ctx.queue.add(
+            self._resource.key, self._ctx.broker_backoff.next_s(self._namespace, first_s)
+        )
 
 
 def _verdict(action: plan.Action, error: KubeError) -> Verdict | None:
     """Return the failure to report, or None if the API error is temporary."""
     is_expansion = isinstance(action, plan.PatchClaim) and action.grows
-    if is_expansion and error.is_forbidden and (reason := plan.expansion_failure_reason(error.message)):
+    if (
+        is_expansion
+        and error.is_forbidden
+        and (reason := plan.expansion_failure_reason(error.message))
+    ):
         return Verdict(reason, error.message)
     if error.is_denied:
-        migrates = isinstance(action, plan.Apply) and action.manifest["metadata"]["name"] in (n.MIGRATION, n.CLAIM)
+        migrates = isinstance(action, plan.Apply) and action.manifest["metadata"]["name"] in (
+            n.MIGRATION,
+            n.CLAIM,
+        )
         reason = Reason.MIGRATION_FAILED if migrates else Reason.REQUEST_DENIED
         return Verdict(reason, f"cannot {_describe(action)}: {error.message}")
     if isinstance(action, plan.Apply | plan.PatchClaim) and error.is_invalid:

@@ -26,7 +26,9 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
             await events.post(broker, Reason.UNREACHABLE, reachable["message"], warning=True)
 
     if "leader" in status and status["epoch"] != previous.get("epoch"):
-        await events.post(broker, "LeaderElected", f"{status['leader']} is the leader in epoch {status['epoch']}")
+        await events.post(
+            broker, "LeaderElected", f"{status['leader']} is the leader in epoch {status['epoch']}"
+        )
 
     old_database = conditions.find(previous, Condition.DATABASE_AVAILABLE)
     database = conditions.find(status, Condition.DATABASE_AVAILABLE)
@@ -37,13 +39,23 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
             await events.post(broker, "DatabaseAvailable", "the broker is connected to PostgreSQL")
 
     if migration.is_reported(status) and not migration.is_reported(previous):
-        await events.post(broker, "MigrationStarted", f"moving the data to the {status['migration']['target']} store")
+        await events.post(
+            broker,
+            "MigrationStarted",
+            f"moving the data to the {status['migration']['target']} store",
+        )
     elif migration.is_reported(previous) and not migration.is_reported(status):
-        reason = "MigrationCompleted" if status["store"] == previous["migration"]["target"] else "MigrationCancelled"
+        reason = (
+            "MigrationCompleted"
+            if status["store"] == previous["migration"]["target"]
+            else "MigrationCancelled"
+        )
         await events.post(broker, reason, f"the data is in the {status['store']} store")
 
 
-async def post_upgrade(events: Events, broker: model.Resource, status: Mapping[str, Any], *, has_backups: bool) -> None:
+async def post_upgrade(
+    events: Events, broker: model.Resource, status: Mapping[str, Any], *, has_backups: bool
+) -> None:
     """Post an Event if the upgrade has just failed, and one if the backup before an image change has just ended.
 
     `status` is the new status, and `broker.status` is the previous one.
@@ -56,12 +68,18 @@ async def post_upgrade(events: Events, broker: model.Resource, status: Mapping[s
     change = next(iter(status.get("imageChanges", ())), None)  # The newest change is first.
     if change is None or not has_backups:
         return
-    # "applied" means that the workload has the new image, so the backup ended earlier and has had its Event.
+    # "applied" means that the workload has the new image, so the backup ended earlier and has had
+    # its Event.
     is_already_reported = "applied" in change or change in broker.status.get("imageChanges", ())
     if is_already_reported:
         return
-    # "backup" names the finished backup, and "message" says why there is none. A backup in progress has neither.
+    # "backup" names the finished backup, and "message" says why there is none. A backup in progress
+    # has neither.
     if "backup" in change:
-        await events.post(broker, "BackedUp", f"made the backup {change['backup']} before changing the image")
+        await events.post(
+            broker, "BackedUp", f"made the backup {change['backup']} before changing the image"
+        )
     elif "message" in change:
-        await events.post(broker, "NotBackedUp", f"changing the image although {change['message']}", warning=True)
+        await events.post(
+            broker, "NotBackedUp", f"changing the image although {change['message']}", warning=True
+        )

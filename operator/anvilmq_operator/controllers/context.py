@@ -29,7 +29,11 @@ from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 from anvilmq_operator.settings import Settings
 from anvilmq_operator.telemetry import Telemetry
-from anvilmq_proto.v1.scheduler_service_pb2 import PreviewScheduleRequest, PreviewScheduleResponse, Schedule
+from anvilmq_proto.v1.scheduler_service_pb2 import (
+    PreviewScheduleRequest,
+    PreviewScheduleResponse,
+    Schedule,
+)
 
 CREATE_BROKER: Final = "Grace"
 RESYNC: Final = "Round"
@@ -40,7 +44,10 @@ HANDLERS: Final = "Handlers"
 """Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as metric labels."""
 
 BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
-_NOTICE_FEATURES: Final = {model.FLOW_TEMPLATE: "template_failures", model.JOB_SCHEDULER: "run_times"}
+_NOTICE_FEATURES: Final = {
+    model.FLOW_TEMPLATE: "template_failures",
+    model.JOB_SCHEDULER: "run_times",
+}
 """The feature of a broker that counts each kind's failed runs. A scheduler's counts arrived together with run_times."""
 
 
@@ -50,7 +57,12 @@ class Context:
     queue: Workqueue
 
     def __init__(
-        self, settings: Settings, api: kube.Kube, brokers: Brokers, clock: Clock, telemetry: Telemetry
+        self,
+        settings: Settings,
+        api: kube.Kube,
+        brokers: Brokers,
+        clock: Clock,
+        telemetry: Telemetry,
     ) -> None:
         self.settings = settings
         self.kube = api
@@ -78,17 +90,21 @@ class Context:
     def remember(self, resource: model.Resource) -> None:
         """Cache a resource, and queue its dependents if its state changed.
 
-        Call this for direct reads as well as watch events. If a read only updated the cache, the following event would
-        show no change and the dependents would never be queued.
+        Call this for direct reads as well as watch events. If a read only updated the cache, the
+        following event would show no change and the dependents would never be queued.
         """
         key = resource.key
         self.notices.observe(resource)
         if key.kind == model.FLOW_RUN:
-            self.run_line.observe(resource)  # This keeps the runs that compete for a concurrency slot in order.
+            self.run_line.observe(
+                resource
+            )  # This keeps the runs that compete for a concurrency slot in order.
         elif key.kind == model.BROKER:
             self.upgrades.observe(resource)
         previous_broker = self.registry.brokers.get(key.namespace)
-        affects_dependents = self.registry.remember(resource)  # True only for a FlowTemplate or Broker that changed.
+        affects_dependents = self.registry.remember(
+            resource
+        )  # True only for a FlowTemplate or Broker that changed.
         if not affects_dependents:
             return
         if key.kind == model.FLOW_TEMPLATE:
@@ -109,8 +125,8 @@ class Context:
                     self.queue.add(entry.key)
         previous_state = before.state if before else BrokerState.MISSING
         if after.state is not previous_state:
-            # Recheck the namespace's other resources. They are sent to the broker if it became ready, and are otherwise
-            # marked as waiting.
+            # Recheck the namespace's other resources. They are sent to the broker if it became
+            # ready, and are otherwise marked as waiting.
             self.queue.add(model.Key(RESYNC, namespace, ""))
 
     def misses_failed_runs(self, kind: str, broker: BrokerView) -> bool:
@@ -118,7 +134,11 @@ class Context:
 
         This is False if notices are off, or if the broker is about to be upgraded.
         """
-        return self.notices.is_enabled and broker.lacks(_NOTICE_FEATURES[kind]) and not broker.awaits_upgrade
+        return (
+            self.notices.is_enabled
+            and broker.lacks(_NOTICE_FEATURES[kind])
+            and not broker.awaits_upgrade
+        )
 
     def queue_dependents(self, template: model.Key) -> None:
         """Queue the resources that depend on a changed template.
@@ -135,7 +155,9 @@ class Context:
         for outer in outer_templates:
             for key in self.registry.dependents_of(outer.namespace, outer.name):
                 if key.kind == model.FLOW_RUN:
-                    self.queue.add(key)  # A run of an outer template does not start until the nested ones are applied.
+                    self.queue.add(
+                        key
+                    )  # A run of an outer template does not start until the nested ones are applied.
 
     def _queue_now(self, key: model.Key) -> None:
         """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is assigned."""
@@ -163,7 +185,9 @@ class Context:
                     resource = await observe.resource(self.kube, broker_key(namespace))
                 self._checked_ms[namespace] = now
                 if resource is None:
-                    self.registry.forget_broker(namespace)  # This caches a view whose state is MISSING.
+                    self.registry.forget_broker(
+                        namespace
+                    )  # This caches a view whose state is MISSING.
                 else:
                     self.remember(resource)
             return self.registry.brokers[namespace]
@@ -171,27 +195,37 @@ class Context:
     async def template(self, namespace: str, name: str) -> TemplateView:
         """Return a view of the FlowTemplate, reading it from the API server on a cache miss.
 
-        A cached view also names a nested template that is still being applied, if any, so that new runs wait for it.
+        A cached view also names a nested template that is still being applied, if any, so that new
+        runs wait for it.
         """
         known = self.registry.templates.get((namespace, name))
         if known is not None and known.exists:
-            return msgspec.structs.replace(known, applying_nested=self.registry.find_applying_nested(namespace, name))
-        resource = await observe.resource(self.kube, model.Key(model.FLOW_TEMPLATE, namespace, name))
+            return msgspec.structs.replace(
+                known, applying_nested=self.registry.find_applying_nested(namespace, name)
+            )
+        resource = await observe.resource(
+            self.kube, model.Key(model.FLOW_TEMPLATE, namespace, name)
+        )
         return TemplateView(name) if resource is None else view.template_view(resource)
 
     async def preview(self, namespace: str, schedule: Schedule) -> PreviewScheduleResponse:
         """Ask the broker to validate and describe a schedule. Raises AnvilError."""
         request = PreviewScheduleRequest(schedule=schedule, count=1)
-        return await self.brokers.call(namespace, "PreviewSchedule", lambda admin: admin.preview_schedule(request))
+        return await self.brokers.call(
+            namespace, "PreviewSchedule", lambda admin: admin.preview_schedule(request)
+        )
 
     def needs_broker(self, namespace: str) -> None:
         """Schedule creation of a default Broker. The delay lets a Broker from the same `kubectl apply` arrive first."""
-        self.queue.add(model.Key(CREATE_BROKER, namespace, ""), self.settings.implicit_broker_seconds)
+        self.queue.add(
+            model.Key(CREATE_BROKER, namespace, ""), self.settings.implicit_broker_seconds
+        )
 
     def retry_resync(self, namespace: str) -> None:
         """Schedule an early resync after a failed broker call, with exponential backoff."""
         self.queue.add(
-            model.Key(RESYNC, namespace, ""), self._resync_backoff.next_s(namespace, self.settings.poll_seconds)
+            model.Key(RESYNC, namespace, ""),
+            self._resync_backoff.next_s(namespace, self.settings.poll_seconds),
         )
 
     def reset_resync_backoff(self, namespace: str) -> None:
@@ -218,30 +252,54 @@ class Context:
         for warning in status.get("warnings", ()):
             if warning not in resource.status.get("warnings", ()):
                 await self.events.post(resource, "ScheduleWarning", warning, warning=True)
-        before, after = (conditions.find(item, Condition.RUNS_HEALTHY) for item in (resource.status, status))
-        if before.get("reason") != after.get("reason") and Status.FALSE in (before.get("status"), after.get("status")):
-            await self.events.post(resource, after["reason"], after["message"], warning=after["status"] == Status.FALSE)
+        before, after = (
+            conditions.find(item, Condition.RUNS_HEALTHY) for item in (resource.status, status)
+        )
+        if before.get("reason") != after.get("reason") and Status.FALSE in (
+            before.get("status"),
+            after.get("status"),
+        ):
+            await self.events.post(
+                resource, after["reason"], after["message"], warning=after["status"] == Status.FALSE
+            )
 
     async def _report_transition(self, resource: model.Resource, status: Mapping[str, Any]) -> None:
         """Log a status transition and post the matching Event."""
         main = Condition.SUCCEEDED if resource.key.kind == model.FLOW_RUN else Condition.READY
-        before, after = conditions.reason_of(resource.status, main), conditions.reason_of(status, main)
+        before, after = (
+            conditions.reason_of(resource.status, main),
+            conditions.reason_of(status, main),
+        )
         stalled = conditions.reason_of(status, Condition.STALLED)
         was_stalled = conditions.reason_of(resource.status, Condition.STALLED)
         if before == after and stalled == was_stalled:
             return
         key = resource.key
         self.log.info(
-            "status_changed", kind=key.kind, namespace=key.namespace, name=key.name, uid=resource.uid, reason=after
+            "status_changed",
+            kind=key.kind,
+            namespace=key.namespace,
+            name=key.name,
+            uid=resource.uid,
+            reason=after,
         )
         if conditions.is_true(status, Condition.STALLED) and stalled != was_stalled:
             detail = str(conditions.find(status, Condition.STALLED).get("message", ""))
-            is_invalid = stalled in STALLED and stalled not in (Reason.REQUEST_DENIED, Reason.WORKER_FAILED)
-            await self.events.post(resource, "Invalid" if is_invalid else stalled, f"{stalled}: {detail}", warning=True)
+            is_invalid = stalled in STALLED and stalled not in (
+                Reason.REQUEST_DENIED,
+                Reason.WORKER_FAILED,
+            )
+            await self.events.post(
+                resource, "Invalid" if is_invalid else stalled, f"{stalled}: {detail}", warning=True
+            )
         elif after == Reason.BROKER_REQUIRED:
-            await self.events.post(resource, after, conditions.find(status, main)["message"], warning=True)
+            await self.events.post(
+                resource, after, conditions.find(status, main)["message"], warning=True
+            )
         elif after == Reason.APPLIED and before != Reason.COMPLETED:
-            await self.events.post(resource, "Applied", "the broker has stored the current generation")
+            await self.events.post(
+                resource, "Applied", "the broker has stored the current generation"
+            )
         elif (
             key.kind == model.BROKER
             and before == Reason.AVAILABLE

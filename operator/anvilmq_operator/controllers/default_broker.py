@@ -11,7 +11,9 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens
 
-_DISABLED: Final = "the namespace has no Broker, and default Brokers are turned off; create a Broker named default"
+_DISABLED: Final = (
+    "the namespace has no Broker, and default Brokers are turned off; create a Broker named default"
+)
 _WAS_CONFIGURED: Final = (
     "the namespace's Broker was deleted, and a default Broker would not have its settings; apply the Broker again, "
     "or apply one with an empty spec to accept the defaults"

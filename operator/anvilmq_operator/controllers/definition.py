@@ -47,7 +47,9 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     rejected = ctx.registry.rejected.get(key)
     now = ctx.clock.wall_ms()
     is_outdated = ctx.registry.may_be_outdated(key)
-    step = plan.decide(current, broker, template, stored, rejected, now, drifted=drifted or is_outdated)
+    step = plan.decide(
+        current, broker, template, stored, rejected, now, drifted=drifted or is_outdated
+    )
     if step.needs_broker:
         ctx.needs_broker(key.namespace)
     kind = KINDS[key.kind](ctx, current, broker)
@@ -66,10 +68,15 @@ async def remove(ctx: Context, key: model.Key) -> None:
     if broker.state is BrokerState.READY:
         try:
             await delete_or_release(
-                ctx, resource.key, definitions.stored_name(resource), definitions.owner(resource, ctx.settings.manager)
+                ctx,
+                resource.key,
+                definitions.stored_name(resource),
+                definitions.owner(resource, ctx.settings.manager),
             )
         except errors.AnvilError as error:
-            ctx.log.info("removal_failed", kind=resource.key.kind, name=resource.key.name, error=str(error))
+            ctx.log.info(
+                "removal_failed", kind=resource.key.kind, name=resource.key.name, error=str(error)
+            )
         else:
             ctx.registry.removals.pop(key, None)
             if plan.has_handlers(resource):
@@ -83,19 +90,28 @@ async def remove(ctx: Context, key: model.Key) -> None:
     ctx.registry.removals.pop(key, None)
     if broker.state is not BrokerState.MISSING:
         await ctx.events.post(
-            resource, "DeferredToSweep", "the broker is unavailable; cleanup will resume when it recovers", warning=True
+            resource,
+            "DeferredToSweep",
+            "the broker is unavailable; cleanup will resume when it recovers",
+            warning=True,
         )
 
 
-async def delete_or_release(ctx: Context, key: model.Key, name: str, owner: types_pb2.Owner) -> None:
+async def delete_or_release(
+    ctx: Context, key: model.Key, name: str, owner: types_pb2.Owner
+) -> None:
     """Delete the definition from the broker, if it exists. Raises AnvilError.
 
     If the deletion policy is Retain, keep the definition and only clear its owner.
     """
     namespace = key.namespace
     if owner.retain:
-        release = system_service_pb2.ReleaseDefinitionRequest(type=definitions.TYPES[key.kind], name=name, owner=owner)
-        await ctx.brokers.call(namespace, "ReleaseDefinition", lambda admin: admin.release_definition(release))
+        release = system_service_pb2.ReleaseDefinitionRequest(
+            type=definitions.TYPES[key.kind], name=name, owner=owner
+        )
+        await ctx.brokers.call(
+            namespace, "ReleaseDefinition", lambda admin: admin.release_definition(release)
+        )
     else:
         await KINDS[key.kind].delete(ctx, namespace, name, owner)
         if key.kind == model.FLOW_TEMPLATE:
@@ -110,7 +126,8 @@ async def _send(kind: Kind) -> dict[str, Any] | None:
     """
     key = kind.resource.key
     sent = kind.ctx.registry.sent
-    # Add the key before the call. If a template changes meanwhile, `queue_dependents` removes it, and it is sent again.
+    # Add the key before the call. If a template changes meanwhile, `queue_dependents` removes it,
+    # and it is sent again.
     sent.add(key)
     status = None
     try:
@@ -124,7 +141,8 @@ async def _send(kind: Kind) -> dict[str, Any] | None:
 async def _upsert(kind: Kind) -> dict[str, Any] | None:
     """Validate a definition's pod and HTTP handlers, store it in the broker, and give the handlers to the runner.
 
-    Return the resulting status, whether it reports success or failure, or None to leave the status unchanged.
+    Return the resulting status, whether it reports success or failure, or None to leave the status
+    unchanged.
     """
     ctx = kind.ctx
     resource = kind.resource
@@ -133,7 +151,9 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
         invalid, denial = await ctx.managed_pools.check(resource)
         if invalid is not None:
             return _rejected(kind, invalid)
-        if denial:  # An admission policy refused a dry run of a pod. The policy can change, so only warn.
+        if (
+            denial
+        ):  # An admission policy refused a dry run of a pod. The policy can change, so only warn.
             await ctx.events.post(resource, Reason.REQUEST_DENIED, denial, warning=True)
         if resource.adopts:  # An annotation lets it take over an unowned definition.
             await _release_from_other_namespace(ctx, resource)
@@ -152,8 +172,11 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     ctx.registry.rejected.pop(resource.key, None)
     if (problem := await _publish_handlers(ctx, resource)) is not None:
         return plan.failed(resource, problem, now)
-    # A hazard is a problem that threatens a scheduler's next run, such as a refused pod. The status reports it.
-    return plan.applied(resource, ctx.registry.with_hazard(resource.key, stored), ctx.clock.wall_ms())
+    # A hazard is a problem that threatens a scheduler's next run, such as a refused pod. The status
+    # reports it.
+    return plan.applied(
+        resource, ctx.registry.with_hazard(resource.key, stored), ctx.clock.wall_ms()
+    )
 
 
 async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict | None:
@@ -168,10 +191,15 @@ async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict |
     except KubeError as error:
         if error.is_too_large:
             remedy = "move this resource to another namespace, or its handlers to a WorkerPool of your own"
-            return Verdict(Reason.REQUEST_DENIED, f"WorkerPool {MANAGED_POOL} is full; {remedy} ({error.message})")
+            return Verdict(
+                Reason.REQUEST_DENIED,
+                f"WorkerPool {MANAGED_POOL} is full; {remedy} ({error.message})",
+            )
         if not (error.is_denied or error.is_invalid):
             raise
-        return Verdict(Reason.REQUEST_DENIED, f"cannot update WorkerPool {MANAGED_POOL}: {error.message}")
+        return Verdict(
+            Reason.REQUEST_DENIED, f"cannot update WorkerPool {MANAGED_POOL}: {error.message}"
+        )
     # A pool from an earlier import must stop serving the resource's queue.
     for entry in ctx.registry.of(namespace, model.WORKER_POOL):
         ctx.queue.add(entry.key, 1.0)
@@ -196,7 +224,8 @@ def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
     now = ctx.clock.wall_ms()
     needs_user_action = verdict.is_final
     if needs_user_action:
-        # If only an edit of this very resource can help, remember the rejection, so that resyncs do not send it again.
+        # If only an edit of this very resource can help, remember the rejection, so that resyncs do
+        # not send it again.
         if plan.is_lasting(resource, verdict):
             ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
         return plan.failed(resource, verdict, now)
@@ -204,8 +233,11 @@ def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
     if verdict.reason in kind.resync_reasons:
         # Many resources can be waiting for the same cause, so retry them all with one resync.
         ctx.retry_resync(resource.key.namespace)
-    # A nested template that does not exist is not an outage, so report it even if the definition was applied before.
-    if verdict.reason is Reason.TEMPLATE_NOT_READY and ctx.registry.lacks_inner_template(resource.key):
+    # A nested template that does not exist is not an outage, so report it even if the definition
+    # was applied before.
+    if verdict.reason is Reason.TEMPLATE_NOT_READY and ctx.registry.lacks_inner_template(
+        resource.key
+    ):
         return plan.failed(resource, verdict, now)
     # A definition that is already applied stays Ready during a broker outage.
     return None if plan.is_applied(resource) else plan.failed(resource, verdict, now)

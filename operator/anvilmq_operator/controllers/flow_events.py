@@ -1,6 +1,7 @@
 """Tells the poller which flows have ended or been retried, from the brokers' event streams.
 
-A stream that fails is opened again after the next poll. It then reports all of its flows, because it may have missed events.
+A stream that fails is opened again after the next poll. It then reports all of its flows, because
+it may have missed events.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ _KINDS: Final = [f"EVENT_KIND_{kind}" for kind in ("COMPLETED", "FAILED", "CANCE
 class FlowEvents:
     """Watches the roots of open and failed flows by ID, so that a busy broker sends nothing about its other jobs.
 
-    There can be too many successful flows to list, so a second stream has every manual retry in the namespace.
+    There can be too many successful flows to list, so a second stream has every manual retry in the
+    namespace.
     """
 
     def __init__(self, ctx: Context) -> None:
@@ -56,13 +58,21 @@ class FlowEvents:
         with_successes = set[str]()
         for entry in sorted(runs, key=lambda entry: (entry.is_open, entry.flow_id), reverse=True):
             broker = self._ctx.registry.brokers.get(entry.key.namespace)
-            is_available = broker and broker.state is BrokerState.READY and "event_job_lists" in (broker.features or ())
+            is_available = (
+                broker
+                and broker.state is BrokerState.READY
+                and "event_job_lists" in (broker.features or ())
+            )
             if is_available and entry.reason == Reason.SUCCEEDED:
                 with_successes.add(entry.key.namespace)
             elif is_available and len(wanted[entry.key.namespace]) < MAX_WATCHED:
                 wanted[entry.key.namespace].add(entry.flow_id)
         await self._watch_retries(with_successes)
-        covered = {namespace: flow_ids for namespace, (flow_ids, task) in self._streams.items() if not task.done()}
+        covered = {
+            namespace: flow_ids
+            for namespace, (flow_ids, task) in self._streams.items()
+            if not task.done()
+        }
         for namespace, (flow_ids, task) in list(self._streams.items()):
             if task.done() or namespace not in wanted or not wanted[namespace] <= flow_ids:
                 del self._streams[namespace]
@@ -71,7 +81,10 @@ class FlowEvents:
         for namespace in wanted.keys() - self._streams.keys():
             flow_ids = wanted[namespace]
             added = flow_ids - covered.get(namespace, set())
-            self._streams[namespace] = (flow_ids, asyncio.create_task(self._follow(namespace, flow_ids, added)))
+            self._streams[namespace] = (
+                flow_ids,
+                asyncio.create_task(self._follow(namespace, flow_ids, added)),
+            )
 
     async def aclose(self) -> None:
         """Close every stream."""
@@ -94,12 +107,14 @@ class FlowEvents:
         await self._read(namespace, WatchEventsRequest(kinds=["EVENT_KIND_RETRIED"]), successes)
 
     async def _follow(self, namespace: str, flow_ids: set[str], added: set[str]) -> None:
-        # An added flow may have changed before the stream started. If another one changed while the stream was being
-        # replaced, the periodic poll finds it.
+        # An added flow may have changed before the stream started. If another one changed while the
+        # stream was being replaced, the periodic poll finds it.
         request = WatchEventsRequest(job_ids=sorted(flow_ids), kinds=_KINDS)
         await self._read(namespace, request, lambda is_gap: flow_ids if is_gap else added)
 
-    async def _read(self, namespace: str, request: WatchEventsRequest, missed: Callable[[bool], set[str]]) -> None:
+    async def _read(
+        self, namespace: str, request: WatchEventsRequest, missed: Callable[[bool], set[str]]
+    ) -> None:
         """Report the flows in a stream's events, and the `missed` ones when it starts and after a gap."""
 
         async def read(admin: Admin) -> None:

@@ -1,6 +1,7 @@
 """Batched polling of the flows that belong to unfinished FlowRuns, and to finished ones that may be retried.
 
-Successful runs accumulate, so one is checked only when it is first seen and when an event says that it was retried.
+Successful runs accumulate, so one is checked only when it is first seen and when an event says that
+it was retried.
 """
 
 from __future__ import annotations
@@ -83,7 +84,9 @@ class FlowPoller:
 
     def _followed(self) -> list[Entry]:
         entries = self._ctx.registry.entries
-        self._lost_flows = {key: flow_id for key, flow_id in self._lost_flows.items() if key in entries}
+        self._lost_flows = {
+            key: flow_id for key, flow_id in self._lost_flows.items() if key in entries
+        }
         return [
             entry
             for entry in entries.values()
@@ -110,8 +113,14 @@ class FlowPoller:
         for start in range(0, len(entries), BATCH):
             batch = entries[start : start + BATCH]
             try:
-                summaries = await runs.summaries(self._ctx.brokers, namespace, [entry.flow_id for entry in batch])
-                batch = [entry for entry in batch if self._is_active(entry, summaries.get(entry.flow_id), now)]
+                summaries = await runs.summaries(
+                    self._ctx.brokers, namespace, [entry.flow_id for entry in batch]
+                )
+                batch = [
+                    entry
+                    for entry in batch
+                    if self._is_active(entry, summaries.get(entry.flow_id), now)
+                ]
                 for entry in batch:
                     await self._fetch_steps(
                         entry, summaries.get(entry.flow_id), now, is_selected=entry.key in inspected
@@ -133,7 +142,9 @@ class FlowPoller:
                 blocker = blockers.get(entry.key, self._last_blocker(entry))
                 self._queue_if_changed(entry, summaries.get(entry.flow_id), blocker, now)
 
-    def _is_active(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> bool:
+    def _is_active(
+        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float
+    ) -> bool:
         """Return whether a run is open or has been retried. Otherwise, only note that it has been checked."""
         if entry.is_open:
             return True
@@ -146,7 +157,12 @@ class FlowPoller:
         return False
 
     async def _fetch_steps(
-        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float, *, is_selected: bool
+        self,
+        entry: Entry,
+        summary: flow_service_pb2.FlowSummary | None,
+        now: float,
+        *,
+        is_selected: bool,
     ) -> None:
         """Refresh a flow's cached steps if they are old or its job counts have changed.
 
@@ -157,22 +173,34 @@ class FlowPoller:
         if summary is None or not summary.is_graph:
             return
         known = self._graphs.get(entry.key)
-        is_current = known and known.counts == summary.counts and now - known.fetched_ms < SLOW_POLL_INTERVAL_MS
+        is_current = (
+            known
+            and known.counts == summary.counts
+            and now - known.fetched_ms < SLOW_POLL_INTERVAL_MS
+        )
         if is_current:
             return
         if not is_selected and not run.is_terminal(summary.state):
             return
-        request = flow_service_pb2.GetFlowRequest(job_id=entry.flow_id, depth=2, max_children=steps.MAX_STEPS)
+        request = flow_service_pb2.GetFlowRequest(
+            job_id=entry.flow_id, depth=2, max_children=steps.MAX_STEPS
+        )
         try:
-            flow = await self._ctx.brokers.call(entry.key.namespace, "GetFlow", lambda admin: admin.get_flow(request))
+            flow = await self._ctx.brokers.call(
+                entry.key.namespace, "GetFlow", lambda admin: admin.get_flow(request)
+            )
             warnings = await runs.flow_warnings(self._ctx.brokers, entry.key.namespace, flow.root)
         except errors.NotFound:
             return
         latest = steps.statuses(flow.root)
         # `is_reported` means that these steps need no new update of the FlowRun's status.
         is_reported = bool(known and known.is_reported and known.steps == latest)
-        slot_wait_message = steps.awaited_slot(flow.root, partial(self._name_of_run, entry.key.namespace))
-        self._graphs[entry.key] = _Graph(flow.counts, now, latest, warnings, slot_wait_message, is_reported)
+        slot_wait_message = steps.awaited_slot(
+            flow.root, partial(self._name_of_run, entry.key.namespace)
+        )
+        self._graphs[entry.key] = _Graph(
+            flow.counts, now, latest, warnings, slot_wait_message, is_reported
+        )
 
     def _name_of_run(self, namespace: str, flow_id: str) -> str:
         """Return "FlowRun NAME" for the FlowRun that started a flow, or "" if there is none."""
@@ -181,19 +209,26 @@ class FlowPoller:
                 return f"FlowRun {entry.key.name}"
         return ""
 
-    async def _blocker(self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float) -> str:
+    async def _blocker(
+        self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float
+    ) -> str:
         """Describe what blocks an unfinished flow. It is looked up twice per resync, and when a blocked flow progresses."""
         if summary is None or run.is_terminal(summary.state):
             self._blockers.pop(entry.key, None)
             return ""
         reported = self._last_blocker(entry)
-        is_recent = now - self._inspected_ms.get(entry.key, -math.inf) < self._ctx.settings.resync_seconds * 500
+        is_recent = (
+            now - self._inspected_ms.get(entry.key, -math.inf)
+            < self._ctx.settings.resync_seconds * 500
+        )
         if is_recent and not (reported and run.progress(summary.counts) != entry.progress):
             return reported
         self._inspected_ms[entry.key] = now
         try:
             pooled = self._ctx.registry.pooled_queues(entry.key.namespace)
-            _, blocker, _ = await runs.inspect_flow(self._ctx.brokers, entry.key.namespace, entry.flow_id, pooled)
+            _, blocker, _ = await runs.inspect_flow(
+                self._ctx.brokers, entry.key.namespace, entry.flow_id, pooled
+            )
         except (errors.Unavailable, errors.DeadlineExceeded):
             raise
         except errors.AnvilError as error:
@@ -205,11 +240,14 @@ class FlowPoller:
 
     def _last_blocker(self, entry: Entry) -> str:
         """Return the result of the last lookup. Until there is one, the status keeps its message."""
-        return self._blockers.get(entry.key, entry.message if entry.reason == Reason.RUNNING else "")
+        return self._blockers.get(
+            entry.key, entry.message if entry.reason == Reason.RUNNING else ""
+        )
 
     def _report_outage(self, entries: list[Entry], verdict: Verdict) -> None:
         for entry in entries:
-            # Comparing only the reason limits an outage to one write per run, even if the error message varies.
+            # Comparing only the reason limits an outage to one write per run, even if the error
+            # message varies.
             if entry.is_open and entry.reason != verdict.reason and not entry.paused:
                 self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, None, verdict)
                 self._ctx.queue.add(entry.key)
@@ -225,7 +263,10 @@ class FlowPoller:
         if not finished and summary is not None and is_running and blocker == entry.message:
             reported = self._reported_ms.get(entry.key)
             throttled = reported is not None and now - reported < run.PROGRESS_EVERY_MS
-            if throttled or (run.progress(summary.counts) == entry.progress and (graph is None or graph.is_reported)):
+            if throttled or (
+                run.progress(summary.counts) == entry.progress
+                and (graph is None or graph.is_reported)
+            ):
                 return
         self._reported_ms[entry.key] = now
         self._ctx.registry.flows[entry.key] = PollResult(
@@ -240,7 +281,9 @@ class FlowPoller:
         self._ctx.queue.add(entry.key)
 
     def _is_due(self, entry: Entry, now: float) -> bool:
-        is_recent = entry.is_open and self._ctx.clock.wall_ms() - entry.submitted_ms < RECENT_FLOW_MS
+        is_recent = (
+            entry.is_open and self._ctx.clock.wall_ms() - entry.submitted_ms < RECENT_FLOW_MS
+        )
         checked_ms = self._checked_ms.get(entry.key)
         if checked_ms is None or is_recent:
             return True
@@ -256,4 +299,8 @@ class FlowPoller:
 
 
 def _is_followed(entry: Entry) -> bool:
-    return (entry.is_open or (entry.can_be_retried and not entry.paused)) and bool(entry.flow_id) and not entry.deleting
+    return (
+        (entry.is_open or (entry.can_be_retried and not entry.paused))
+        and bool(entry.flow_id)
+        and not entry.deleting
+    )

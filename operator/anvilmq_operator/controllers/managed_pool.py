@@ -1,8 +1,9 @@
 """Keeps the pod and HTTP handlers of a namespace's JobSchedulers and FlowTemplates in one WorkerPool.
 
-The pool is the record of each resource's last valid handlers, so an invalid edit leaves the previous ones running.
-The runner is the worker that serves the pool. A placeholder is a renamed copy of a removed handler.
-It never runs, and stays in the pool only until the work that the removal left behind is finished.
+The pool is the record of each resource's last valid handlers, so an invalid edit leaves the
+previous ones running. The runner is the worker that serves the pool. A placeholder is a renamed
+copy of a removed handler. It never runs, and stays in the pool only until the work that the removal
+left behind is finished.
 """
 
 from __future__ import annotations
@@ -53,7 +54,13 @@ class ManagedPools:
     """Writes each namespace's managed pool. Concurrent changes share one write."""
 
     def __init__(
-        self, settings: Settings, kube: Kube, brokers: Brokers, registry: Registry, clock: Clock, events: Events
+        self,
+        settings: Settings,
+        kube: Kube,
+        brokers: Brokers,
+        registry: Registry,
+        clock: Clock,
+        events: Events,
     ) -> None:
         self._clock = clock
         self._settings = settings
@@ -70,7 +77,8 @@ class ManagedPools:
         """Return whether the namespace has a managed pool or needs one."""
         has_pool = model.Key(model.WORKER_POOL, namespace, MANAGED_POOL) in self._registry.entries
         return self._settings.runs_handlers and (
-            has_pool or any(entry.has_handlers for entry in self._registry.of(namespace, *OWNER_KINDS))
+            has_pool
+            or any(entry.has_handlers for entry in self._registry.of(namespace, *OWNER_KINDS))
         )
 
     async def check(self, resource: model.Resource) -> tuple[Verdict | None, str]:
@@ -81,9 +89,10 @@ class ManagedPools:
         """Validate the URLs of HTTP handlers, and create each handler's pod as a dry run. Raises KubeError.
 
         Returns:
-            `(verdict, "")` if a handler is invalid, `(None, message)` if an admission policy refused a pod, and
-            `(None, "")` otherwise. A refusal does not make the handler invalid, because the policy can change.
-            Unless a handler is invalid, the outcome is also cached in `registry.dry_runs`.
+            `(verdict, "")` if a handler is invalid, `(None, message)` if an admission policy
+            refused a pod, and `(None, "")` otherwise. A refusal does not make the handler invalid,
+            because the policy can change. Unless a handler is invalid, the outcome is also cached
+            in `registry.dry_runs`.
         """
         denial = ""  # The cluster refused a pod as the user wrote it.
         warning = ""  # It refused a pod with sample values for `$(...)`, so real pods may pass.
@@ -165,8 +174,15 @@ class ManagedPools:
     def _is_current(self, namespace: str, live: Manifest | None) -> bool:
         """Return whether the pool needs no change, judging by the cache. Any change needs a fresh read."""
         handlers, matched = _owned_handlers(live), self._matched(namespace, live)
-        owners, entries = {item["owner"]["uid"] for item in handlers}, list(self._registry.of(namespace, *OWNER_KINDS))
-        needed = (entry.key for entry in entries if entry.synced and (entry.has_handlers or entry.uid in owners))
+        owners, entries = (
+            {item["owner"]["uid"] for item in handlers},
+            list(self._registry.of(namespace, *OWNER_KINDS)),
+        )
+        needed = (
+            entry.key
+            for entry in entries
+            if entry.synced and (entry.has_handlers or entry.uid in owners)
+        )
         return (
             bool(matched)
             and all((key.kind, key.name) in matched for key in needed)
@@ -183,11 +199,20 @@ class ManagedPools:
     async def _rebuild(self, namespace: str) -> list[Manifest]:
         """Compare the pool with every resource, as read from the API server, and return its new handlers."""
         resources = [
-            model.resource(kind, body) for kind in OWNER_KINDS async for body in self._kube.list(kind, namespace)
+            model.resource(kind, body)
+            for kind in OWNER_KINDS
+            async for body in self._kube.list(kind, namespace)
         ]
-        changes = {(item.key.kind, item.key.name): _handlers(item) for item in resources if definition.is_applied(item)}
-        # A restored resource has a new UID. Removing its handlers before it is applied would cancel its runs.
-        existing = {item.uid for item in resources} | {h["name"] for item in resources for h in _handlers(item)}
+        changes = {
+            (item.key.kind, item.key.name): _handlers(item)
+            for item in resources
+            if definition.is_applied(item)
+        }
+        # A restored resource has a new UID. Removing its handlers before it is applied would cancel
+        # its runs.
+        existing = {item.uid for item in resources} | {
+            h["name"] for item in resources for h in _handlers(item)
+        }
         return await self._write(namespace, changes, existing)
 
     async def _repeat_dry_runs(self, namespace: str, handlers: list[Manifest]) -> None:
@@ -202,43 +227,59 @@ class ManagedPools:
                 by_uid[item["owner"]["uid"]].append(item)
         for entry in self._registry.of(namespace, *OWNER_KINDS):
             dry_run = self._registry.dry_run(entry.key)
-            is_due = dry_run.denial or self._clock.monotonic_ms() - dry_run.checked_ms >= DRY_RUN_EVERY_MS
+            is_due = (
+                dry_run.denial
+                or self._clock.monotonic_ms() - dry_run.checked_ms >= DRY_RUN_EVERY_MS
+            )
             if is_due and entry.synced and entry.uid in by_uid:
                 await self._check(entry.key, by_uid[entry.uid])
 
-    async def _write(self, namespace: str, changes: Changes, existing: set[str] | None = None) -> list[Manifest]:
+    async def _write(
+        self, namespace: str, changes: Changes, existing: set[str] | None = None
+    ) -> list[Manifest]:
         """Apply changes to the managed pool, and return its handlers. An empty pool is deleted.
 
         Args:
             changes: The new handlers of each resource, which replace its previous ones.
-            existing: The UIDs and handler names of all the namespace's schedulers and templates. If it is given, the
-                handlers of deleted resources are removed too.
+            existing: The UIDs and handler names of all the namespace's schedulers and templates. If
+                it is given, the handlers of deleted resources are removed too.
 
         Raises:
             PoolTaken: There are handlers to write, but a user's pool has the managed pool's name.
         """
         live = await self._kube.find(model.WORKER_POOL, namespace, MANAGED_POOL)
-        belongs_to_user = live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER
+        belongs_to_user = (
+            live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER
+        )
         if belongs_to_user:
             if any(changes.values()):
-                raise PoolTaken(f"WorkerPool {MANAGED_POOL} does not belong to the operator; rename it")
+                raise PoolTaken(
+                    f"WorkerPool {MANAGED_POOL} does not belong to the operator; rename it"
+                )
             return []
         before = _owned_handlers(live)
-        # A template can pin each run to the handlers that it started with, which the runner reads from a
-        # ControllerRevision. Once set, `readsRevisions` stays on, because pinned runs can still be
-        # active after their template has stopped pinning new ones.
+        # A template can pin each run to the handlers that it started with, which the runner reads
+        # from a ControllerRevision. Once set, `readsRevisions` stays on, because pinned runs can
+        # still be active after their template has stopped pinning new ones.
         reads_revisions = bool(live and live["spec"].get("readsRevisions")) or any(
             entry.pins_runs for entry in self._registry.of(namespace, model.FLOW_TEMPLATE)
         )
         # The runner can call the Kubernetes API only if it reads revisions or creates pods.
         has_kube_access = reads_revisions or any("pod" in item for item in before)
-        handlers = await self._merge(namespace, before, changes, existing, has_kube_access=has_kube_access)
-        # Cancel before writing the pool, so that the next sync repeats the cancellation if the operator crashes.
-        handlers += await self._cancel_removed(namespace, before, handlers, has_kube_access=has_kube_access)
+        handlers = await self._merge(
+            namespace, before, changes, existing, has_kube_access=has_kube_access
+        )
+        # Cancel before writing the pool, so that the next sync repeats the cancellation if the
+        # operator crashes.
+        handlers += await self._cancel_removed(
+            namespace, before, handlers, has_kube_access=has_kube_access
+        )
         handlers.sort(key=lambda item: item["name"])
         if not handlers:
             if live is not None:
-                await self._kube.delete(model.WORKER_POOL, namespace, MANAGED_POOL, live["metadata"]["uid"])
+                await self._kube.delete(
+                    model.WORKER_POOL, namespace, MANAGED_POOL, live["metadata"]["uid"]
+                )
             return []
         manifest = self._render(namespace, handlers)
         if reads_revisions:
@@ -246,7 +287,9 @@ class ManagedPools:
         # `_written` records the resources whose handlers are current in the pool, so that `sync`
         # can skip a rebuild. A rebuild has all of them in `changes`, so it discards the old record.
         is_rebuild = existing is not None
-        already_current: set[tuple[str, str]] = set() if is_rebuild else self._matched(namespace, live)
+        already_current: set[tuple[str, str]] = (
+            set() if is_rebuild else self._matched(namespace, live)
+        )
         if live is None or handlers != before or drift.differs(manifest, live):
             live = await self._kube.apply(manifest)
             self._registry.remember(model.resource(model.WORKER_POOL, live))
@@ -286,7 +329,12 @@ class ManagedPools:
         return handlers
 
     async def _cancel_removed(
-        self, namespace: str, before: list[Manifest], handlers: list[Manifest], *, has_kube_access: bool
+        self,
+        namespace: str,
+        before: list[Manifest],
+        handlers: list[Manifest],
+        *,
+        has_kube_access: bool,
     ) -> list[Manifest]:
         """Stop the work of the handlers that are in `before` but not in `handlers`.
 
@@ -295,17 +343,22 @@ class ManagedPools:
             the pool, so that the next sync finds them and tries again, even after a restart.
         """
         kept_names = {item["name"] for item in handlers}
-        # Each handler has exactly one queue, which it shares only with the other handlers of its resource.
+        # Each handler has exactly one queue, which it shares only with the other handlers of its
+        # resource.
         kept_queues = {item["queues"][0] for item in handlers}
         removed = [item for item in before if item["name"] not in kept_names]
         placeholders = []
         # A queue that has lost all of its handlers is cleaned up once, using any one of them.
-        abandoned_queues = {item["queues"][0]: item for item in removed if item["queues"][0] not in kept_queues}
+        abandoned_queues = {
+            item["queues"][0]: item for item in removed if item["queues"][0] not in kept_queues
+        }
         for item in abandoned_queues.values():
             is_done = await self._removed_handlers.clean_up(namespace, item)
             if not is_done:
                 owner = item["owner"]
-                placeholders.append(item | {"name": f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"})
+                placeholders.append(
+                    item | {"name": f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"}
+                )
         # A removed handler whose queue remains was one step of a template. With Kubernetes access,
         # the runner looks for that step in the template's earlier revisions, and runs or fails its
         # jobs. Without that access, the operator must fail the runs that need the step.
@@ -320,10 +373,13 @@ class ManagedPools:
     ) -> list[Manifest]:
         """Return renamed copies of a template's old handlers, so that the runner can finish the template's active runs.
 
-        The runner gets only the access that the pool's handlers need, such as permission to create pods, or a mounted
-        Secret. One copy is kept for each kind of access that the `current` handlers do not need. The copies never run.
+        The runner gets only the access that the pool's handlers need, such as permission to create
+        pods, or a mounted Secret. One copy is kept for each kind of access that the `current`
+        handlers do not need. The copies never run.
         """
-        queue, _ = inline.step_target(template, step="")  # All of a template's steps share this queue.
+        queue, _ = inline.step_target(
+            template, step=""
+        )  # All of a template's steps share this queue.
         current_needs = set(map(_needs, current))
         previous = [item for item in before if item["queues"] == [queue]]
         old_by_need = {_needs(item): item for item in previous if _needs(item) not in current_needs}
@@ -335,7 +391,8 @@ class ManagedPools:
             if not has_active_runs:
                 return []
         return [
-            item | {"name": f"{template}{PLACEHOLDER}{parts.fingerprint(need)}"} for need, item in old_by_need.items()
+            item | {"name": f"{template}{PLACEHOLDER}{parts.fingerprint(need)}"}
+            for need, item in old_by_need.items()
         ]
 
     def _render(self, namespace: str, handlers: list[Manifest]) -> Manifest:
@@ -370,4 +427,7 @@ def _needs(handler: Manifest) -> str:
 
 def _handlers(resource: model.Resource) -> list[Manifest]:
     owner = {"kind": resource.key.kind, "name": resource.key.name, "uid": resource.uid}
-    return [item | {"owner": owner} for item in inline.handlers(resource.key.kind, resource.key.name, resource.spec)]
+    return [
+        item | {"owner": owner}
+        for item in inline.handlers(resource.key.kind, resource.key.name, resource.spec)
+    ]

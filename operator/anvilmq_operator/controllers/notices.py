@@ -39,7 +39,8 @@ class _Followed:
     """A resource that exists.
 
     Attributes:
-        record: Its `status.notice`. That is read from the status only once, because watch events lag.
+        record: Its `status.notice`. That is read from the status only once, because watch events
+            lag.
         saved: The record that its status has.
     """
 
@@ -53,7 +54,8 @@ class _Namespace:
     """The notices of one namespace.
 
     Attributes:
-        pending: The changes to send. A problem stays here even if it ends or its resource is deleted.
+        pending: The changes to send. A problem stays here even if it ends or its resource is
+            deleted.
         next_search_ms: When to look for stuck runs again.
     """
 
@@ -73,7 +75,9 @@ class _Namespace:
 class Notices:
     """Follows the health of resources, and reports its changes."""
 
-    def __init__(self, settings: Settings, kube: Kube, brokers: Brokers, clock: Clock, telemetry: Telemetry) -> None:
+    def __init__(
+        self, settings: Settings, kube: Kube, brokers: Brokers, clock: Clock, telemetry: Telemetry
+    ) -> None:
         self._settings = settings
         self._kube = kube
         self._brokers = brokers
@@ -88,7 +92,8 @@ class Notices:
         key = resource.key
         if key.kind not in _KINDS:
             return
-        # Brokers are followed even when notices are off, so that a request for a test notice gets an error.
+        # Brokers are followed even when notices are off, so that a request for a test notice gets
+        # an error.
         if not self.is_enabled and key.kind != model.BROKER:
             return
         state = self._namespaces[key.namespace]
@@ -99,7 +104,8 @@ class Notices:
             state.resources[key] = followed
         followed.subject = replace(followed.subject, reading=notice_subjects.read(resource))
         if followed.record.count is None and not followed.subject.reading.has_finished_runs:
-            # A notice counts the failed runs above a baseline. No run has finished yet, so every failure will be new.
+            # A notice counts the failed runs above a baseline. No run has finished yet, so every
+            # failure will be new.
             _set_failure_baseline(followed, 0)
         self._update_pending(state, followed)
 
@@ -126,7 +132,11 @@ class Notices:
     def is_pending(self, key: model.Key) -> bool:
         """Return whether a notice about this resource's failed run is waiting to be sent, and has a receiver to go to."""
         state = self._namespaces.get(key.namespace)
-        return state is not None and (key, Topic.FAILED_RUNS) in state.pending and not state.lacks_receiver
+        return (
+            state is not None
+            and (key, Topic.FAILED_RUNS) in state.pending
+            and not state.lacks_receiver
+        )
 
     async def run(self) -> None:
         """Send notices until cancelled."""
@@ -134,9 +144,12 @@ class Notices:
         async with asyncio.TaskGroup() as tasks:
             while True:
                 await asyncio.sleep(self._settings.poll_seconds)
-                running = {namespace: task for namespace, task in running.items() if not task.done()}
+                running = {
+                    namespace: task for namespace, task in running.items() if not task.done()
+                }
                 running |= {
-                    name: tasks.create_task(self.send(name)) for name in self._namespaces.keys() - running.keys()
+                    name: tasks.create_task(self.send(name))
+                    for name in self._namespaces.keys() - running.keys()
                 }
 
     async def send(self, namespace: str) -> None:
@@ -150,14 +163,18 @@ class Notices:
         await self._find_stuck_runs(namespace, state)
         # Give up on old changes of deleted resources.
         for (key, topic), change in list(state.pending.items()):
-            if key not in state.resources and self._clock.wall_ms() - change.at_ms > plan.MAX_AGE_MS:
+            if (
+                key not in state.resources
+                and self._clock.wall_ms() - change.at_ms > plan.MAX_AGE_MS
+            ):
                 del state.pending[key, topic]
         for followed in state.resources.values():
             self._update_pending(state, followed)
         if state.pending:
             await self._deliver(namespace, state)
         elif state.consecutive_failures or not state.resources:
-            # Nothing is left to send, so clear the error of a failed attempt, or of a namespace that is now empty.
+            # Nothing is left to send, so clear the error of a failed attempt, or of a namespace
+            # that is now empty.
             self._set_error(namespace, state, error="")
         await self._save(state)
         if not (state.resources or state.pending):
@@ -166,19 +183,30 @@ class Notices:
     async def _find_stuck_runs(self, namespace: str, state: _Namespace) -> None:
         """Ask a healthy broker which templates and FlowRuns have a stuck run, at most once per notice interval.
 
-        A run is stuck if one of its jobs has no worker, or its worker reports no progress. The answer is stored in each
-        resource's `subject`. Schedulers are left out, because their conditions already report stuck runs.
+        A run is stuck if one of its jobs has no worker, or its worker reports no progress. The
+        answer is stored in each resource's `subject`. Schedulers are left out, because their
+        conditions already report stuck runs.
         """
         broker = state.resources.get(_broker_key(namespace))
         is_up = broker is not None and broker.subject.reading.health is Health.HEALTHY
         if not is_up or self._clock.monotonic_ms() < state.next_search_ms:
             return
-        state.next_search_ms = self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000
-        owners = [one for key, one in state.resources.items() if key.kind in (model.FLOW_RUN, model.FLOW_TEMPLATE)]
+        state.next_search_ms = (
+            self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000
+        )
+        owners = [
+            one
+            for key, one in state.resources.items()
+            if key.kind in (model.FLOW_RUN, model.FLOW_TEMPLATE)
+        ]
         if not owners:
             return
         # Only a FlowRun that has started has a flow ID.
-        flow_runs = {one.subject.reading.flow_id: one.subject.key for one in owners if one.subject.reading.flow_id}
+        flow_runs = {
+            one.subject.reading.flow_id: one.subject.key
+            for one in owners
+            if one.subject.reading.flow_id
+        }
         try:
             stuck_runs = await notice_runs.find_stuck(self._brokers, namespace, flow_runs)
         except (errors.AnvilError, KubeError) as error:
@@ -186,7 +214,9 @@ class Notices:
             return
         for followed in owners:
             subject = followed.subject
-            stuck = _stuck_problem(stuck_runs.get(subject.key), subject.stuck, self._clock.wall_ms())
+            stuck = _stuck_problem(
+                stuck_runs.get(subject.key), subject.stuck, self._clock.wall_ms()
+            )
             followed.subject = replace(subject, stuck=stuck, is_stuck_known=True)
 
     def _update_pending(self, state: _Namespace, followed: _Followed) -> None:
@@ -199,7 +229,8 @@ class Notices:
             settle_ms=self._settings.notice_settle_seconds * 1_000,
             repeat_ms=self._settings.notice_repeat_seconds * 1_000,
         )
-        # Some changes only update the record of what was reported, such as another failure of a failing scheduler.
+        # Some changes only update the record of what was reported, such as another failure of a
+        # failing scheduler.
         followed.record = plan.updated_silently(subject, followed.record, situation)
         for topic in Topic:
             if not self.is_enabled and topic is not Topic.TEST:
@@ -209,7 +240,8 @@ class Notices:
             if change is not None:
                 state.pending[subject.key, topic] = change
             elif earlier is not None and (earlier.reason == plan.RECOVERED or earlier.is_repeat):
-                # An unsent recovery or reminder is no longer true. An unsent problem stays, because it did happen.
+                # An unsent recovery or reminder is no longer true. An unsent problem stays, because
+                # it did happen.
                 del state.pending[subject.key, topic]
 
     async def _deliver(self, namespace: str, state: _Namespace) -> None:
@@ -235,21 +267,29 @@ class Notices:
         self._set_error(namespace, state, error)
         # The interval doubles with each consecutive failure after the first.
         factor = min(2 ** max(0, state.consecutive_failures - 1), _MAX_BACKOFF)
-        state.next_request_ms = self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000 * factor
+        state.next_request_ms = (
+            self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000 * factor
+        )
         if error:
             return
         for change in changes:
             subject = change.subject
             followed = state.find(subject.key, subject.uid)
-            # The resource may have changed during the post, so remove the pending change only if it is the one sent.
+            # The resource may have changed during the post, so remove the pending change only if it
+            # is the one sent.
             latest = state.pending.get((subject.key, change.topic))
-            if latest is not None and (latest.reason, latest.at_ms) == (change.reason, change.at_ms):
+            if latest is not None and (latest.reason, latest.at_ms) == (
+                change.reason,
+                change.at_ms,
+            ):
                 del state.pending[subject.key, change.topic]
             if followed is not None and receiver is not None:
                 followed.record = replace(followed.record, **change.updates)
                 self._update_pending(state, followed)
 
-    async def _post(self, namespace: str, receiver: receivers.Receiver, changes: list[Change]) -> None:
+    async def _post(
+        self, namespace: str, receiver: receivers.Receiver, changes: list[Change]
+    ) -> None:
         """Build the notice, with the details of the runs that it lists, and send it. Raises Refused."""
         settings = self._settings
         run_ids = [change.run_id for change in changes[: notice_bodies.MAX_LISTED] if change.run_id]
@@ -282,22 +322,34 @@ class Notices:
     async def _save(self, state: _Namespace) -> None:
         """Save what has been reported about each resource in its `status.notice`, if that record has changed.
 
-        A temporary API error leaves the remaining records for the next call. A permanent one skips that record.
+        A temporary API error leaves the remaining records for the next call. A permanent one skips
+        that record.
         """
-        unsaved = [followed for followed in state.resources.values() if followed.record != followed.saved]
-        # Save the records without problems first. If the operator restarts before a recovery is saved, the status still
-        # lists the old problem as reported, and its next occurrence gets no notice.
+        unsaved = [
+            followed for followed in state.resources.values() if followed.record != followed.saved
+        ]
+        # Save the records without problems first. If the operator restarts before a recovery is
+        # saved, the status still lists the old problem as reported, and its next occurrence gets no
+        # notice.
         for followed in sorted(unsaved, key=lambda one: bool(one.record.reasons)):
             key = followed.subject.key
             record = followed.record
-            # This is a merge patch, so the saved fields that the new record lacks are set to None to remove them.
-            fields = dict.fromkeys(msgspec.to_builtins(followed.saved)) | msgspec.to_builtins(record)
+            # This is a merge patch, so the saved fields that the new record lacks are set to None
+            # to remove them.
+            fields = dict.fromkeys(msgspec.to_builtins(followed.saved)) | msgspec.to_builtins(
+                record
+            )
             try:
                 await self._kube.save_notice(key, followed.subject.uid, fields)
             except KubeError as error:
                 is_permanent = error.is_not_found or error.is_conflict or error.is_invalid
                 if not is_permanent:
-                    log.warning("notice_not_recorded", namespace=key.namespace, name=key.name, error=str(error))
+                    log.warning(
+                        "notice_not_recorded",
+                        namespace=key.namespace,
+                        name=key.name,
+                        error=str(error),
+                    )
                     return
             followed.saved = record
 
@@ -305,21 +357,29 @@ class Notices:
 def _set_failure_baseline(followed: _Followed, count: int) -> None:
     """Set the broker's total of failed runs so far, so that the next notice counts only the failures after them.
 
-    The status is written whenever `record` differs from `saved`. Both get the number, so this alone causes no write.
+    The status is written whenever `record` differs from `saved`. Both get the number, so this alone
+    causes no write.
     """
     followed.record = replace(followed.record, count=count)
     followed.saved = replace(followed.saved, count=count)
 
 
-def _stuck_problem(run: notice_runs.StuckRun | None, previous: Problem | None, now_ms: int) -> Problem | None:
+def _stuck_problem(
+    run: notice_runs.StuckRun | None, previous: Problem | None, now_ms: int
+) -> Problem | None:
     """Describe a stuck run as a Problem, which is reported only once it has lasted for some time.
 
-    That time restarts when a different run is stuck, so a queue that is slow but moving is not reported.
+    That time restarts when a different run is stuck, so a queue that is slow but moving is not
+    reported.
     """
     if run is None:
         return None
-    since_ms = previous.since_ms if previous is not None and previous.run_id == run.flow_id else now_ms
-    return Problem(str(run.cause.reason), since_ms, run.cause.message, must_settle=True, run_id=run.flow_id)
+    since_ms = (
+        previous.since_ms if previous is not None and previous.run_id == run.flow_id else now_ms
+    )
+    return Problem(
+        str(run.cause.reason), since_ms, run.cause.message, must_settle=True, run_id=run.flow_id
+    )
 
 
 def _broker_key(namespace: str) -> model.Key:

@@ -35,7 +35,8 @@ class _State:
     """The operator's memory of a pool. Losing it only delays scaling down.
 
     Attributes:
-        reading: The latest demand, or why it is unknown. It is None if the pool does not need its demand.
+        reading: The latest demand, or why it is unknown. It is None if the pool does not need its
+            demand.
         replicas: The size that the latest reconciliation asked for.
         is_superseded: Whether the managed pool has taken over all of the pool's handlers.
         valid: The handlers whose pod templates have passed a dry run, by name.
@@ -86,13 +87,21 @@ class PoolController:
         state = self._state(resource, deployment)
         ctx.queue.add(model.Key(DEMAND, key.namespace, key.name), self._poll_s(state.spec))
         await self._read_demand(state)
-        deployment, problem, waiting_for = await self._apply_and_diagnose(key, resource, state, deployment)
-        status = pool_status.build(resource, deployment, state.demand, problem, waiting_for, ctx.clock.wall_ms())
+        deployment, problem, waiting_for = await self._apply_and_diagnose(
+            key, resource, state, deployment
+        )
+        status = pool_status.build(
+            resource, deployment, state.demand, problem, waiting_for, ctx.clock.wall_ms()
+        )
         await ctx.write_status(resource, status)
         self._measure()
-        # Until the pool is ready and rolled out, check it again with backoff. No watch event would report a pod's
-        # failure, because that does not change the Deployment.
-        is_settled = conditions.is_true(status, Condition.READY) and deployment and rollout.is_complete(deployment)
+        # Until the pool is ready and rolled out, check it again with backoff. No watch event would
+        # report a pod's failure, because that does not change the Deployment.
+        is_settled = (
+            conditions.is_true(status, Condition.READY)
+            and deployment
+            and rollout.is_complete(deployment)
+        )
         if is_settled:
             self._backoff.forget(str(key))
         else:
@@ -118,11 +127,14 @@ class PoolController:
             deployment = None
             problem = Verdict(Reason.NAME_CONFLICT, str(error))
         except KubeError as error:
-            # Server-side apply reports a field that does not fit the schema as a status 500 with this text.
+            # Server-side apply reports a field that does not fit the schema as a status 500 with
+            # this text.
             violates_schema = "typed patch" in error.message
             if not (error.is_invalid or error.is_denied or violates_schema):
                 raise
-            problem = Verdict(Reason.REQUEST_DENIED if error.is_denied else Reason.INVALID_SPEC, error.message)
+            problem = Verdict(
+                Reason.REQUEST_DENIED if error.is_denied else Reason.INVALID_SPEC, error.message
+            )
         if problem is None and deployment is None:
             # `_apply` creates nothing until the broker's Secret exists.
             problem = Verdict(Reason.BROKER_NOT_READY, f"Secret {n.BINDING} does not exist yet")
@@ -139,9 +151,9 @@ class PoolController:
         ctx.queue.add(model.Key(DEMAND, namespace, name), self._poll_s(state.spec))
         before = state.reading
         await self._read_demand(state)
-        if (self._desired(state) != state.replicas and not state.is_superseded) or type(before) is not type(
-            state.reading
-        ):
+        if (self._desired(state) != state.replicas and not state.is_superseded) or type(
+            before
+        ) is not type(state.reading):
             ctx.queue.add(key)
         elif state.reading != before:
             # Only the numbers in the status are outdated, so limit the rate of writes.
@@ -160,7 +172,9 @@ class PoolController:
         if state is None or state.pool.uid != resource.uid:
             replicas = deployment["spec"]["replicas"] if deployment else 0
             scaler = Scaler(replicas, self._ctx.clock.monotonic_ms())
-            state = self._states[key] = _State(Pool(key.namespace, key.name, resource.uid), spec, scaler, replicas)
+            state = self._states[key] = _State(
+                Pool(key.namespace, key.name, resource.uid), spec, scaler, replicas
+            )
         state.spec = spec
         return state
 
@@ -178,28 +192,40 @@ class PoolController:
                 ctx.needs_broker(namespace)
             state.reading = Verdict(reason, message)
             return
-        if state.spec.replicas.is_fixed and state.spec.handlers and state.pool.is_managed(state.spec.handlers):
-            # This is the operator's own pool, which runs the handlers of schedulers and templates. Its size is fixed, so
-            # its demand is not worth one call for each of their queues.
+        if (
+            state.spec.replicas.is_fixed
+            and state.spec.handlers
+            and state.pool.is_managed(state.spec.handlers)
+        ):
+            # This is the operator's own pool, which runs the handlers of schedulers and templates.
+            # Its size is fixed, so its demand is not worth one call for each of their queues.
             state.reading = None
             return
 
         async def fetch(queue: str) -> GetQueueDemandResponse:
             request = GetQueueDemandRequest(queue=queue)
-            return await ctx.brokers.call(namespace, "GetQueueDemand", lambda admin: admin.get_queue_demand(request))
+            return await ctx.brokers.call(
+                namespace, "GetQueueDemand", lambda admin: admin.get_queue_demand(request)
+            )
 
         try:
             queues = [await fetch(queue) for queue in state.spec.queues]
         except errors.Unimplemented:
-            too_old = Verdict(Reason.BROKER_TOO_OLD, "the broker does not support pools; upgrade its image")
+            too_old = Verdict(
+                Reason.BROKER_TOO_OLD, "the broker does not support pools; upgrade its image"
+            )
             state.reading = view.unless_upgrading(too_old, await ctx.broker(namespace))
         except errors.AnvilError as error:
-            state.reading = Verdict(Reason.BROKER_NOT_READY, f"cannot read the demand from the broker: {error}")
+            state.reading = Verdict(
+                Reason.BROKER_NOT_READY, f"cannot read the demand from the broker: {error}"
+            )
         else:
             active = sum(queue.active for queue in queues)
             state.reading = Demand(active + sum(queue.runnable for queue in queues), active)
 
-    async def _apply(self, resource: model.Resource, state: _State, deployment: Manifest | None) -> Manifest | None:
+    async def _apply(
+        self, resource: model.Resource, state: _State, deployment: Manifest | None
+    ) -> Manifest | None:
         """Apply the pool's objects and return its Deployment. Nothing is created before the broker's Secret exists."""
         ctx, pool, settings = self._ctx, state.pool, self._ctx.settings
         state.replicas = self._desired(state)
@@ -226,22 +252,33 @@ class PoolController:
             applied = await self._apply_object(state, manifest, deployment)
         except (model.Malformed, KubeError):
             # The previous version keeps running after an invalid edit, so it must keep scaling too.
-            if deployment and _is_owned(deployment, pool) and deployment["spec"]["replicas"] != state.replicas:
+            if (
+                deployment
+                and _is_owned(deployment, pool)
+                and deployment["spec"]["replicas"] != state.replicas
+            ):
                 name, patch = render.object_name(pool.name), {"spec": {"replicas": state.replicas}}
                 await ctx.kube.patch("Deployment", pool.namespace, name, patch)
             raise
-        if not state.spec.needs_account and resource.status.get("observedGeneration") != resource.generation:
+        if (
+            not state.spec.needs_account
+            and resource.status.get("observedGeneration") != resource.generation
+        ):
             await self._remove_permissions(pool)
         if deployment is not None and (before := deployment["spec"]["replicas"]) != state.replicas:
             ctx.telemetry.pool_scalings.labels("up" if state.replicas > before else "down").inc()
             cause = f" for a demand of {state.demand.total}" if state.demand else ""
-            await ctx.events.post(resource, "Scaled", f"scaled from {before} to {state.replicas} replicas{cause}")
+            await ctx.events.post(
+                resource, "Scaled", f"scaled from {before} to {state.replicas} replicas{cause}"
+            )
         return applied
 
     async def _taken_queues(self, state: _State) -> set[str]:
         """Return the queues of imported CronJobs that have been imported again, as JobSchedulers with their own pods."""
         pool, prefix = state.pool, inline.scheduler_queue("")
-        if pool.name == MANAGED_POOL or not any(queue.startswith(prefix) for queue in state.spec.queues):
+        if pool.name == MANAGED_POOL or not any(
+            queue.startswith(prefix) for queue in state.spec.queues
+        ):
             return set()
         managed = await self._ctx.kube.find(model.WORKER_POOL, pool.namespace, MANAGED_POOL)
         return set(managed["spec"]["queues"]) if managed else set()
@@ -249,17 +286,24 @@ class PoolController:
     async def _find(self, kind: str, pool: Pool) -> Manifest | None:
         return await self._ctx.kube.find(kind, pool.namespace, render.object_name(pool.name))
 
-    async def _apply_object(self, state: _State, manifest: Manifest, live: Manifest | None) -> Manifest:
+    async def _apply_object(
+        self, state: _State, manifest: Manifest, live: Manifest | None
+    ) -> Manifest:
         kind, name = manifest["kind"], manifest["metadata"]["name"]
         if live is not None and live["metadata"].get("labels", {}).get(n.MANAGED_BY) != n.MANAGER:
-            raise _NameConflict(f"{kind} {name} does not belong to this pool; delete it, or rename the pool")
-        # The API server normalizes parts of a user's template, which would otherwise look like drift forever.
+            raise _NameConflict(
+                f"{kind} {name} does not belong to this pool; delete it, or rename the pool"
+            )
+        # The API server normalizes parts of a user's template, which would otherwise look like
+        # drift forever.
         if live is not None and (
-            state.applied.get(kind) == _fingerprints(manifest, live) or not drift.differs(manifest, live)
+            state.applied.get(kind) == _fingerprints(manifest, live)
+            or not drift.differs(manifest, live)
         ):
             return live
         if live is not None and live.get("roleRef") != manifest.get("roleRef"):
-            # The role of a binding is immutable. It changes when the chart's watchNamespaces is set or cleared.
+            # The role of a binding is immutable. It changes when the chart's watchNamespaces is set
+            # or cleared.
             await self._ctx.kube.delete(kind, state.pool.namespace, name, live["metadata"]["uid"])
         applied = await self._ctx.kube.apply(manifest)
         state.applied[kind] = _fingerprints(manifest, applied)
@@ -269,21 +313,28 @@ class PoolController:
         for kind in _PERMISSION_KINDS:
             live = await self._find(kind, pool)
             if live is not None and _is_owned(live, pool):
-                await self._ctx.kube.delete(kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"])
+                await self._ctx.kube.delete(
+                    kind, pool.namespace, live["metadata"]["name"], live["metadata"]["uid"]
+                )
 
     async def _check_templates(self, resource: model.Resource, state: _State) -> Verdict | None:
         """Dry-run the pod templates that have not passed yet, and return one verdict for all that are invalid.
 
-        A handler with an owner is skipped, because it is validated with its JobScheduler or FlowTemplate.
+        A handler with an owner is skipped, because it is validated with its JobScheduler or
+        FlowTemplate.
         """
         handlers = {
-            handler.name: handler for handler in state.spec.handlers if handler.pod is not None and not handler.owner
+            handler.name: handler
+            for handler in state.spec.handlers
+            if handler.pod is not None and not handler.owner
         }
         changed = [name for name, handler in handlers.items() if state.valid.get(name) != handler]
         messages = await asyncio.gather(
             *(self._template_error(resource, state.pool, handlers[name]) for name in changed)
         )
-        invalid = {name: message for name, message in zip(changed, messages, strict=True) if message}
+        invalid = {
+            name: message for name, message in zip(changed, messages, strict=True) if message
+        }
         state.valid = {name: handler for name, handler in handlers.items() if name not in invalid}
         summary = "; ".join(f"handler {name}: {message}" for name, message in invalid.items())
         return Verdict(Reason.INVALID_TEMPLATE, summary) if invalid else None
@@ -300,7 +351,8 @@ class PoolController:
             # A full quota delays pods, but does not make their template invalid.
             if error.is_over_quota:
                 return ""
-            # The dry run used made-up values for references, so real pods may still be accepted. Only warn.
+            # The dry run used made-up values for references, so real pods may still be accepted.
+            # Only warn.
             if error.is_denied and attempt.has_sample_values(handler):
                 warning = pods.sample_warning(f"handler {handler.name}", error.message)
                 await self._ctx.events.post(resource, Reason.REQUEST_DENIED, warning, warning=True)
@@ -308,7 +360,9 @@ class PoolController:
             return pods.without_subject(error.message)
         return ""
 
-    async def _inspect_workers(self, key: model.Key, deployment: Manifest) -> tuple[Verdict | None, str]:
+    async def _inspect_workers(
+        self, key: model.Key, deployment: Manifest
+    ) -> tuple[Verdict | None, str]:
         """Return a worker's failure, or else the reason why one is still starting."""
         if not deployment["spec"]["replicas"]:
             return None, ""
@@ -325,11 +379,17 @@ class PoolController:
         if failure := pool_status.failure(deployment, workers, self._ctx.clock.wall_ms()):
             return failure, ""
         pending = next((worker for worker in workers if pods.phase(worker) == "Pending"), None)
-        cause = await observe.last_warning(kube, pending) if pending else pods.unreachable_cause(*workers)
+        cause = (
+            await observe.last_warning(kube, pending)
+            if pending
+            else pods.unreachable_cause(*workers)
+        )
         return pool_status.overdue(deployment, workers, cause, self._ctx.clock.wall_ms()), cause
 
     def _measure(self) -> None:
-        self._ctx.telemetry.pool_replicas.set(sum(state.replicas for state in self._states.values()))
+        self._ctx.telemetry.pool_replicas.set(
+            sum(state.replicas for state in self._states.values())
+        )
 
 
 def _is_owned(live: Manifest, pool: Pool) -> bool:
@@ -342,4 +402,6 @@ def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
     # Prefer `generation`, which status updates do not change, but not every kind has one. Editing
     # a label does not change it either, so the labels are hashed too.
     version = metadata.get("generation") or metadata["resourceVersion"]
-    return parts.fingerprint(manifest), parts.fingerprint([metadata["uid"], version, metadata.get("labels")])
+    return parts.fingerprint(manifest), parts.fingerprint(
+        [metadata["uid"], version, metadata.get("labels")]
+    )

@@ -32,7 +32,9 @@ class Reconciler:
 
     def __init__(self, ctx: Context) -> None:
         self._ctx = ctx
-        ctx.queue = Workqueue(self._run, priority_kinds=(model.BROKER, context.CREATE_BROKER, context.RESYNC))
+        ctx.queue = Workqueue(
+            self._run, priority_kinds=(model.BROKER, context.CREATE_BROKER, context.RESYNC)
+        )
         self.resync = Resync(ctx)
         self.poller = FlowPoller(ctx)
         self._pools = PoolController(ctx)
@@ -50,12 +52,17 @@ class Reconciler:
     def _handle_event(self, kind: str, type: str | None, resource: model.Resource) -> None:
         """Update the cache from a watch event, and queue the resources that need reconciling."""
         if kind in model.WORKLOADS:
-            # A StatefulSet or Deployment has changed, so queue the Broker or WorkerPool that owns it.
+            # A StatefulSet or Deployment has changed, so queue the Broker or WorkerPool that owns
+            # it.
             belongs_to_broker = resource.key.name in (NAME, DASHBOARD)
             if belongs_to_broker:
                 self._ctx.queue.add(broker_key(resource.key.namespace))
             elif POOL_LABEL in resource.labels and model.WORKER_POOL in self._ctx.settings.kinds:
-                self._ctx.queue.add(model.Key(model.WORKER_POOL, resource.key.namespace, resource.labels[POOL_LABEL]))
+                self._ctx.queue.add(
+                    model.Key(
+                        model.WORKER_POOL, resource.key.namespace, resource.labels[POOL_LABEL]
+                    )
+                )
         elif type == DELETED:
             self._deleted(resource)
         else:
@@ -78,13 +85,15 @@ class Reconciler:
         """Cancel a deleted FlowRun's flow, and return when its finalizer can be removed."""
         resource = model.resource(model.FLOW_RUN, body)
         try:
-            # Wait for any reconciliation that may be submitting the flow. Release the lock immediately, because
-            # cancellation can take ten minutes.
+            # Wait for any reconciliation that may be submitting the flow. Release the lock
+            # immediately, because cancellation can take ten minutes.
             async with self._lock(resource.key):
                 pass
             await run_controller.finalize(self._ctx, resource)
         except Exception as error:
-            self._ctx.log.exception("let_go_crashed", namespace=resource.key.namespace, name=resource.key.name)
+            self._ctx.log.exception(
+                "let_go_crashed", namespace=resource.key.namespace, name=resource.key.name
+            )
             self._failed(resource.key, repr(error))
 
     def _deleted(self, resource: model.Resource) -> None:
@@ -93,7 +102,8 @@ class Reconciler:
         ctx.notices.observe(resource)  # A run can fail and be deleted between two events.
         ctx.notices.forget(key, resource.uid)
         if key.kind == model.BROKER:
-            # The Broker may already have been recreated. Reconciliation reads the live state to find out.
+            # The Broker may already have been recreated. Reconciliation reads the live state to
+            # find out.
             ctx.registry.forget_broker(key.namespace)
             ctx.queue.add(key)
             return
@@ -119,7 +129,9 @@ class Reconciler:
         return (
             resource.key.kind == model.FLOW_RUN
             and model.FINALIZER not in resource.finalizers
-            and (needs_cancellation(resource) or (can_be_retried(resource) and not resource.retains))
+            and (
+                needs_cancellation(resource) or (can_be_retried(resource) and not resource.retains)
+            )
         )
 
     async def _run(self, key: model.Key) -> bool:
@@ -134,7 +146,9 @@ class Reconciler:
                 self._failed(key, str(error))
                 return False
             except Exception as error:
-                self._ctx.log.exception("reconcile_crashed", kind=key.kind, namespace=key.namespace, name=key.name)
+                self._ctx.log.exception(
+                    "reconcile_crashed", kind=key.kind, namespace=key.namespace, name=key.name
+                )
                 self._failed(key, repr(error))
                 return False
         return True
@@ -168,14 +182,16 @@ class Reconciler:
     async def _remove(self, key: model.Key) -> None:
         """Clean up after a deleted resource in the broker: cancel a FlowRun's flow, or remove a definition.
 
-        `key` is the work queue's key for the removal, which differs from the key of the deleted resource.
+        `key` is the work queue's key for the removal, which differs from the key of the deleted
+        resource.
         """
         removal = self._ctx.registry.removals.get(key)
         if removal is not None:
             # Wait for any in-flight upsert, which could otherwise recreate the definition.
             async with self._lock(removal.resource.key):
                 if removal.resource.key.kind == model.FLOW_RUN:
-                    # If this raises, the removal stays in the registry, and the work queue retries it.
+                    # If this raises, the removal stays in the registry, and the work queue retries
+                    # it.
                     await run_controller.cancel_deleted(self._ctx, removal.resource)
                     del self._ctx.registry.removals[key]
                 else:
@@ -184,7 +200,11 @@ class Reconciler:
     def _failed(self, key: model.Key, error: str) -> None:
         self._ctx.telemetry.reconcile_errors.labels(key.kind).inc()
         self._ctx.log.warning(
-            "reconcile_failed", kind=key.kind, namespace=key.namespace, name=key.name, error=error[:500]
+            "reconcile_failed",
+            kind=key.kind,
+            namespace=key.namespace,
+            name=key.name,
+            error=error[:500],
         )
 
     def _lock(self, key: model.Key) -> asyncio.Lock:

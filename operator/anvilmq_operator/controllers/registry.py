@@ -88,7 +88,8 @@ class DryRun(msgspec.Struct, frozen=True):
     Attributes:
         checked_ms: Its time on the monotonic clock.
         denial: Why the cluster refused a pod as it was written.
-        warning: Why it refused a pod in which the operator had to invent a value. Real pods may still be accepted.
+        warning: Why it refused a pod in which the operator had to invent a value. Real pods may
+            still be accepted.
     """
 
     checked_ms: float = -math.inf
@@ -138,7 +139,9 @@ class Registry:
         if resource.key.kind == model.WORKER_POOL:
             # The managed pool never scales to zero, so a queue that it does not serve is a problem.
             is_working = not (
-                resource.is_paused or self.entries[resource.key].is_stalled or resource.key.name == MANAGED_POOL
+                resource.is_paused
+                or self.entries[resource.key].is_stalled
+                or resource.key.name == MANAGED_POOL
             )
             self._pool_queues[resource.key] = resource.spec["queues"] if is_working else []
         return resource.key.kind == model.FLOW_TEMPLATE and self._remember_template(resource)
@@ -147,7 +150,8 @@ class Registry:
         """Record a watch event and return whether it contains a user's change rather than our own status write."""
         key = resource.key
         if key in self.from_watch or (key.kind != model.BROKER and key not in self.entries):
-            # Reuse the event's body only for new resources. For others, it may predate our last status write.
+            # Reuse the event's body only for new resources. For others, it may predate our last
+            # status write.
             self.from_watch[key] = resource
         before, self._fingerprints[key] = self._fingerprints.get(key), resource.fingerprint
         return before != resource.fingerprint
@@ -193,7 +197,9 @@ class Registry:
     def forget_broker(self, namespace: str) -> None:
         """Mark the namespace's Broker as missing."""
         before = self.brokers.get(namespace)
-        self.brokers[namespace] = BrokerView(BrokerState.MISSING, missing_cause=before.missing_cause if before else "")
+        self.brokers[namespace] = BrokerView(
+            BrokerState.MISSING, missing_cause=before.missing_cause if before else ""
+        )
         self.features.pop(namespace, None)
         self.active_cronjobs.pop(namespace, None)
 
@@ -223,10 +229,15 @@ class Registry:
         """
         if key.kind != model.JOB_SCHEDULER or (entry := self.entries.get(key)) is None:
             return stored
-        # The handlers belong to the scheduler's template if it has one, and otherwise to the scheduler itself.
-        owner = model.Key(model.FLOW_TEMPLATE, key.namespace, entry.template) if entry.template else key
+        # The handlers belong to the scheduler's template if it has one, and otherwise to the
+        # scheduler itself.
+        owner = (
+            model.Key(model.FLOW_TEMPLATE, key.namespace, entry.template) if entry.template else key
+        )
         owner_entry = self.entries.get(owner, entry)
-        denial = self.dry_run(owner).denial  # Why Kubernetes refused a dry run of the handlers' pods, if it did.
+        denial = self.dry_run(
+            owner
+        ).denial  # Why Kubernetes refused a dry run of the handlers' pods, if it did.
         # The operator's own pool runs the handlers.
         pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
         hazard = None
@@ -236,14 +247,18 @@ class Registry:
             hazard = blockers.no_runner(pool.message)
         elif stored.next_tick_ms and key.name in self.active_cronjobs.get(key.namespace, ()):
             # The scheduler has a next run, and a CronJob with the same name is not suspended.
-            message = f"CronJob {key.name} is active too, so the work may run twice; suspend or delete it"
+            message = (
+                f"CronJob {key.name} is active too, so the work may run twice; suspend or delete it"
+            )
             hazard = verdicts.Verdict(Reason.CRON_JOB_ACTIVE, message)
         return msgspec.structs.replace(stored, hazard=hazard)
 
     def namespaces(self) -> set[str]:
         """Return the namespaces that contain AnvilMQ resources."""
         with_broker = {
-            namespace for namespace, broker in self.brokers.items() if broker.state is not BrokerState.MISSING
+            namespace
+            for namespace, broker in self.brokers.items()
+            if broker.state is not BrokerState.MISSING
         }
         return with_broker | {key.namespace for key in self.entries}
 
@@ -257,11 +272,20 @@ class Registry:
 
     def needing_newer_broker(self) -> set[str]:
         """Return the namespaces in which a resource is waiting for a newer broker."""
-        return {key.namespace for key, entry in self.entries.items() if entry.reason in NEEDS_NEWER_BROKER}
+        return {
+            key.namespace
+            for key, entry in self.entries.items()
+            if entry.reason in NEEDS_NEWER_BROKER
+        }
 
     def pooled_queues(self, namespace: str) -> set[str]:
         """Return the queues for which a pool starts workers when they are needed."""
-        return {queue for key, queues in self._pool_queues.items() if key.namespace == namespace for queue in queues}
+        return {
+            queue
+            for key, queues in self._pool_queues.items()
+            if key.namespace == namespace
+            for queue in queues
+        }
 
     def wants_broker(self, namespace: str) -> bool:
         """Return whether the namespace has a definition or FlowRun that is not being deleted."""
@@ -281,7 +305,11 @@ class Registry:
         """Return the keys of the templates that run this one, at any depth."""
         outlines, names, level = self.outlines[namespace], set[str](), {template}
         while level:
-            level = {name for name, one in outlines.items() if any(inner in level for inner, _ in one.nested)} - names
+            level = {
+                name
+                for name, one in outlines.items()
+                if any(inner in level for inner, _ in one.nested)
+            } - names
             names |= level
         return [model.Key(model.FLOW_TEMPLATE, namespace, name) for name in sorted(names)]
 
@@ -298,9 +326,13 @@ class Registry:
     def slots_of(self, namespace: str, template: str) -> set[tuple[str, str]]:
         """Return the IDs of the concurrency limits of a template and of the templates that it nests.
 
-        A template's `slots` is the ID of its limit, or None if it has none. Templates that share a limit have equal IDs.
+        A template's `slots` is the ID of its limit, or None if it has none. Templates that share a
+        limit have equal IDs.
         """
-        views = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
+        views = (
+            self.templates.get((namespace, name))
+            for name in self.inner_templates(namespace, template)
+        )
         return {one.slots for one in views if one is not None and one.slots is not None}
 
     def find_applying_nested(self, namespace: str, template: str) -> str:
@@ -310,18 +342,24 @@ class Registry:
 
     def is_being_applied(self, namespace: str, template: str) -> bool:
         """Return whether a template only needs the broker to accept or reject its spec."""
-        own, *nested = (self.templates.get((namespace, name)) for name in self.inner_templates(namespace, template))
+        own, *nested = (
+            self.templates.get((namespace, name))
+            for name in self.inner_templates(namespace, template)
+        )
         if own is None:
             return False
         if own.awaits_nested:
-            # The broker lacked a template that this one nests. This one is sent again once all of those are applied, so
-            # each must either be applied already (it has a `hash`), or be awaiting the broker's decision.
+            # The broker lacked a template that this one nests. This one is sent again once all of
+            # those are applied, so each must either be applied already (it has a `hash`), or be
+            # awaiting the broker's decision.
             return all(one is not None and (one.hash or one.is_undecided) for one in nested)
         return own.is_undecided
 
     def lacks_inner_template(self, key: model.Key) -> bool:
         """Return whether this is a FlowTemplate that nests, at any depth, a template that does not exist."""
-        names = self.inner_templates(key.namespace, key.name) if key.kind == model.FLOW_TEMPLATE else []
+        names = (
+            self.inner_templates(key.namespace, key.name) if key.kind == model.FLOW_TEMPLATE else []
+        )
         return any((key.namespace, name) not in self.templates for name in names)
 
     def _remember_broker(self, broker: model.Resource) -> bool:
@@ -354,7 +392,11 @@ def entry_of(resource: model.Resource) -> Entry:
         flow = resource.spec.get("flow") or {}  # Only a JobScheduler can have this field.
         template_ref = flow.get("templateRef") or {}
     is_definition = resource.key.kind in model.DEFINITIONS
-    synced = definition.is_applied(resource) if is_definition else conditions.is_true(resource.status, Condition.READY)
+    synced = (
+        definition.is_applied(resource)
+        if is_definition
+        else conditions.is_true(resource.status, Condition.READY)
+    )
     overdue_at_ms = 0  # This means never.
     if not resource.spec.get("suspend"):
         overdue_at_ms = conditions.parse_ms(resource.status.get("overdueTime")) or 0
@@ -393,21 +435,28 @@ def entry_of(resource: model.Resource) -> Entry:
 
 def has_drifted(entry: Entry, stored: Stored | None) -> bool:
     """Return whether an applied definition is missing from the broker or differs from the resource."""
-    return entry.synced and (stored is None or (stored.uid, stored.spec_hash) != (entry.uid, entry.hash))
+    return entry.synced and (
+        stored is None or (stored.uid, stored.spec_hash) != (entry.uid, entry.hash)
+    )
 
 
-def needs_work(entry: Entry, stored: Stored | None, *, rejected: bool, undeclared: Collection[str] = ()) -> bool:
+def needs_work(
+    entry: Entry, stored: Stored | None, *, rejected: bool, undeclared: Collection[str] = ()
+) -> bool:
     """Return whether a resync should reconcile this resource, given the broker's copy.
 
-    `rejected` is true if the broker has permanently rejected this generation. `undeclared` lists the status fields
-    that the CRD lacks.
+    `rejected` is true if the broker has permanently rejected this generation. `undeclared` lists
+    the status fields that the CRD lacks.
     """
     if entry.deleting or entry.paused:
         return False
     if stored is not None and _has_new_runs(entry, stored, undeclared):
         return True
     if not entry.synced:
-        return not (rejected or (entry.is_stalled and stored is not None and _has_same_problem(entry, stored)))
+        return not (
+            rejected
+            or (entry.is_stalled and stored is not None and _has_same_problem(entry, stored))
+        )
     if has_drifted(entry, stored) or stored is None:
         return True
     return bool(stored.problem_reason)
@@ -419,7 +468,9 @@ def has_new_health(entry: Entry, stored: Stored) -> bool:
         return False
     health = run_health.condition(stored.health, stored.blocker, stored.hazard, stored.slot_wait)
     # A long message is truncated in the status.
-    is_same = health.reason == entry.health_reason and health.message.startswith(entry.health_message.removesuffix("…"))
+    is_same = health.reason == entry.health_reason and health.message.startswith(
+        entry.health_message.removesuffix("…")
+    )
     return not is_same or stored.health.overdue != entry.is_overdue
 
 

@@ -22,7 +22,9 @@ from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, types_pb2
 
-_UNFINISHED: Final = [f"JOB_STATE_{state}" for state in ("WAITING", "DELAYED", "ACTIVE", "WAITING_CHILDREN")]
+_UNFINISHED: Final = [
+    f"JOB_STATE_{state}" for state in ("WAITING", "DELAYED", "ACTIVE", "WAITING_CHILDREN")
+]
 _KINDS_THAT_RUN_JOBS: Final = (flow_service_pb2.STEP_KIND_JOB, flow_service_pb2.STEP_KIND_FOR_EACH)
 
 _log = structlog.get_logger("anvilmq.operator")
@@ -46,15 +48,20 @@ class RemovedHandlers:
         (queue,) = handler["queues"]
         owner = handler["owner"]
         broker = self._registry.brokers.get(namespace)
-        # There is nothing to cancel if a user's WorkerPool now serves the queue, or if there is no broker.
-        if queue in self._registry.pooled_queues(namespace) or (broker and broker.state is BrokerState.MISSING):
+        # There is nothing to cancel if a user's WorkerPool now serves the queue, or if there is no
+        # broker.
+        if queue in self._registry.pooled_queues(namespace) or (
+            broker and broker.state is BrokerState.MISSING
+        ):
             return True
         try:
             # The broker can start new runs until it drops a deleted resource's definition. Check
             # before cancelling, or a run that starts between the two calls would be missed.
             may_start_more_runs = await self._is_deleted_but_still_in_broker(namespace, owner)
             if owner["kind"] == model.FLOW_TEMPLATE:
-                await self._cancel_template_jobs(namespace, owner, job_name="")  # An empty name selects every step.
+                await self._cancel_template_jobs(
+                    namespace, owner, job_name=""
+                )  # An empty name selects every step.
             else:
                 await self._cancel_scheduled(namespace, queue, owner)
         except errors.AnvilError as error:
@@ -72,11 +79,15 @@ class RemovedHandlers:
         except errors.AnvilError as error:
             _log.info("removal_failed", queue=queue, error=str(error))
 
-    async def _is_deleted_but_still_in_broker(self, namespace: str, owner: Mapping[str, str]) -> bool:
+    async def _is_deleted_but_still_in_broker(
+        self, namespace: str, owner: Mapping[str, str]
+    ) -> bool:
         """Return whether the broker still has the definition of a resource that was deleted."""
         if model.Key(owner["kind"], namespace, owner["name"]) in self._registry.entries:
             return False
-        stored = await self._brokers.definitions(namespace, owner_namespace=namespace, owner_kind=owner["kind"])
+        stored = await self._brokers.definitions(
+            namespace, owner_namespace=namespace, owner_kind=owner["kind"]
+        )
         return any(definition.owner.uid == owner["uid"] for definition in stored)
 
     async def _cancel_scheduled(self, namespace: str, queue: str, owner: Mapping[str, str]) -> None:
@@ -85,22 +96,29 @@ class RemovedHandlers:
             filter={"queue": queue, "name": owner["name"]}, reason=_reason(owner)
         )
         while True:
-            page = await self._brokers.call(namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request))
+            page = await self._brokers.call(
+                namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request)
+            )
             if not page.more:
                 return
             request.page_token = page.next_page_token
 
-    async def _cancel_template_jobs(self, namespace: str, owner: Mapping[str, str], job_name: str) -> None:
+    async def _cancel_template_jobs(
+        self, namespace: str, owner: Mapping[str, str], job_name: str
+    ) -> None:
         """Cancel the unfinished jobs that need a removed handler of the template `owner`.
 
         That fails their runs. `job_name` selects one handler. If it is empty, all of the
         template's handlers have been removed.
         """
         template = owner["name"]
-        queue, prefix = inline.step_target(template, step="")  # A step's job is named prefix + step.
+        queue, prefix = inline.step_target(
+            template, step=""
+        )  # A step's job is named prefix + step.
         reason = _reason(owner)
         specs = {
-            item["metadata"]["name"]: item["spec"] async for item in self._kube.list(model.FLOW_TEMPLATE, namespace)
+            item["metadata"]["name"]: item["spec"]
+            async for item in self._kube.list(model.FLOW_TEMPLATE, namespace)
         }
         is_deleted = template not in specs
         affected_templates = _with_outer_templates(template, specs)
@@ -108,8 +126,8 @@ class RemovedHandlers:
         def needs_handler(node: flow_service_pb2.FlowTree) -> bool:
             """Return whether a step can never run, because it needs a removed handler or a deleted template."""
             if node.step.template:
-                # The step runs a nested template, and has no children until it starts. It cannot start if that template
-                # is the deleted one, or nests it.
+                # The step runs a nested template, and has no children until it starts. It cannot
+                # start if that template is the deleted one, or nests it.
                 return is_deleted and node.step.template in affected_templates and not node.children
             return (
                 node.step.kind in _KINDS_THAT_RUN_JOBS
@@ -120,14 +138,19 @@ class RemovedHandlers:
         # Search the flows first. A loop or a nested template adds no jobs to the handler's queue
         # until it starts, so listing that queue would miss it.
         async for root in self._unfinished_flows(namespace, affected_templates):
-            unrunnable = [(node, is_cleanup) for node, is_cleanup in _unfinished_nodes(root) if needs_handler(node)]
+            unrunnable = [
+                (node, is_cleanup)
+                for node, is_cleanup in _unfinished_nodes(root)
+                if needs_handler(node)
+            ]
             if is_deleted:
                 # Also cancel the sibling steps that would keep the run's concurrency slot. Do so
                 # first: they are found through the unrunnable steps, so a retry after a crash
                 # could not find them once those are cancelled.
                 for node in await self._find_steps_keeping_slots(namespace, root, needs_handler):
                     await self._cancel_step(namespace, node.job.job_id, reason)
-            # Go backwards. Clean-up steps are listed last, and cancelling the other steps first would start them.
+            # Go backwards. Clean-up steps are listed last, and cancelling the other steps first
+            # would start them.
             for node, _ in reversed(unrunnable):
                 await self._cancel_step(namespace, node.job.job_id, reason)
             if names := [node.job.node_key for node, is_cleanup in unrunnable if is_cleanup]:
@@ -135,15 +158,21 @@ class RemovedHandlers:
 
         await self._cancel_remaining_jobs(namespace, queue, job_name, prefix, reason)
 
-    async def _cancel_remaining_jobs(self, namespace: str, queue: str, job_name: str, prefix: str, reason: str) -> None:
+    async def _cancel_remaining_jobs(
+        self, namespace: str, queue: str, job_name: str, prefix: str, reason: str
+    ) -> None:
         """Cancel a queue's unfinished jobs whose names start with a template's `prefix`.
 
         This finds the template's steps in other flows, such as those that a durable handler has
         called. If `job_name` is not empty, only the jobs with that name are cancelled.
         """
-        wanted = job_service_pb2.JobFilter(queue=queue, name=job_name, search=prefix, states=_UNFINISHED)
+        wanted = job_service_pb2.JobFilter(
+            queue=queue, name=job_name, search=prefix, states=_UNFINISHED
+        )
         request = job_service_pb2.ListJobsRequest(filter=wanted, page_size=PAGE, skip_total=True)
-        fetch = partial(self._brokers.call, namespace, "ListJobs", lambda admin: admin.list_jobs(request))
+        fetch = partial(
+            self._brokers.call, namespace, "ListJobs", lambda admin: admin.list_jobs(request)
+        )
         async for page in all_pages(request, fetch):
             for job in (job for job in page.jobs if job.name.startswith(prefix)):
                 await self._cancel_step(namespace, job.job_id, reason)
@@ -156,12 +185,22 @@ class RemovedHandlers:
         message = f"flow {flow_id} lost its clean-up ({', '.join(step_names)}); clean up after it yourself"
         # The template may be gone, so build a stand-in with only the identity that an Event needs.
         subject = model.Resource(
-            key, owner["uid"], generation=0, deleting=True, annotations={}, labels={}, spec={}, status={}
+            key,
+            owner["uid"],
+            generation=0,
+            deleting=True,
+            annotations={},
+            labels={},
+            spec={},
+            status={},
         )
         await self._events.post(subject, "CleanupPrevented", message, warning=True)
 
     async def _find_steps_keeping_slots(
-        self, namespace: str, root: flow_service_pb2.FlowTree, is_lost: Callable[[flow_service_pb2.FlowTree], bool]
+        self,
+        namespace: str,
+        root: flow_service_pb2.FlowTree,
+        is_lost: Callable[[flow_service_pb2.FlowTree], bool],
     ) -> list[flow_service_pb2.FlowTree]:
         """Return the steps to cancel so that runs which cannot succeed free their slots.
 
@@ -184,27 +223,39 @@ class RemovedHandlers:
         """Return whether a step's job belongs to a run with a concurrency limit, which its headers record."""
         request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
         try:
-            job = (await self._brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job
+            job = (
+                await self._brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))
+            ).job
         except errors.NotFound:
             return False
         return bool(attempt.slot_labels(job.headers))
 
-    async def _unfinished_flows(self, namespace: str, templates: set[str]) -> AsyncIterator[flow_service_pb2.FlowTree]:
+    async def _unfinished_flows(
+        self, namespace: str, templates: set[str]
+    ) -> AsyncIterator[flow_service_pb2.FlowTree]:
         request = flow_service_pb2.ListFlowsRequest(root_states=_UNFINISHED)
-        fetch = partial(self._brokers.call, namespace, "ListFlows", lambda admin: admin.list_flows(request))
+        fetch = partial(
+            self._brokers.call, namespace, "ListFlows", lambda admin: admin.list_flows(request)
+        )
         for template in sorted(templates):
             request.template = template
             async for page in all_pages(request, fetch):
                 for job in page.roots:
-                    if root := await runs.unfinished_flow(self._brokers, namespace, job.job_id, runs.MAX_CHILDREN):
+                    if root := await runs.unfinished_flow(
+                        self._brokers, namespace, job.job_id, runs.MAX_CHILDREN
+                    ):
                         yield root
 
     async def _cancel_step(self, namespace: str, job_id: str, reason: str) -> None:
         broker = self._registry.brokers.get(namespace)
         is_old = broker is not None and broker.lacks("removed_handlers")
-        request = job_service_pb2.CancelJobRequest(job_id=job_id, reason=reason, handler_removed=not is_old)
+        request = job_service_pb2.CancelJobRequest(
+            job_id=job_id, reason=reason, handler_removed=not is_old
+        )
         with contextlib.suppress(errors.NotFound):
-            await self._brokers.call(namespace, "CancelJob", lambda admin: admin.cancel_job(request))
+            await self._brokers.call(
+                namespace, "CancelJob", lambda admin: admin.cancel_job(request)
+            )
 
 
 def _reason(owner: Mapping[str, str]) -> str:
@@ -217,7 +268,9 @@ def _with_outer_templates(template: str, specs: Mapping[str, Mapping[str, Any]])
     for inner in names:
         for name, spec in specs.items():
             steps = (*spec.get("steps", ()), *spec.get("finally", ()))
-            if name not in names and any(step.get("template", {}).get("name") == inner for step in steps):
+            if name not in names and any(
+                step.get("template", {}).get("name") == inner for step in steps
+            ):
                 names.append(name)
     return set(names)
 

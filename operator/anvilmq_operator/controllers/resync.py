@@ -1,7 +1,7 @@
 """Periodic checks for changes that watches do not report.
 
-A *resync* restores a Broker's deleted objects and compares the namespace's definitions with the broker's copies. An
-*audit* compares the cache with the API server to detect dead watches.
+A *resync* restores a Broker's deleted objects and compares the namespace's definitions with the
+broker's copies. An *audit* compares the cache with the API server to detect dead watches.
 """
 
 from __future__ import annotations
@@ -21,7 +21,14 @@ from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
 from anvilmq_operator.clients import kube, observe, runs
 from anvilmq_operator.controllers import definition as definition_controller
-from anvilmq_operator.controllers.context import CREATE_BROKER, HANDLERS, HEALTH, RESYNC, Context, broker_key
+from anvilmq_operator.controllers.context import (
+    CREATE_BROKER,
+    HANDLERS,
+    HEALTH,
+    RESYNC,
+    Context,
+    broker_key,
+)
 from anvilmq_operator.controllers.registry import Entry, has_drifted, has_new_health, needs_work
 from anvilmq_operator.definitions import TYPES, stored_name
 from anvilmq_operator.errors import KubeError
@@ -60,7 +67,8 @@ class Resync:
         self.is_listed = False
         """Whether all resources have been listed once.
 
-        Until then, a resource that is missing from the cache may still exist, so its copy in the broker is kept.
+        Until then, a resource that is missing from the cache may still exist, so its copy in the
+        broker is kept.
         """
 
     def mark_alive(self, kind: str) -> None:
@@ -70,15 +78,20 @@ class Resync:
     async def run(self) -> None:
         """Queue a resync of every namespace at the configured interval, with 20% jitter, and health checks between."""
         for turn in itertools.count(1):
-            await asyncio.sleep(self._ctx.settings.resync_seconds / CHECKS_PER_RESYNC * random.uniform(0.8, 1.2))
+            await asyncio.sleep(
+                self._ctx.settings.resync_seconds / CHECKS_PER_RESYNC * random.uniform(0.8, 1.2)
+            )
             self._measure()
             for namespace in sorted(self._ctx.registry.namespaces()):
-                self._ctx.queue.add(model.Key(HEALTH if turn % CHECKS_PER_RESYNC else RESYNC, namespace, ""))
+                self._ctx.queue.add(
+                    model.Key(HEALTH if turn % CHECKS_PER_RESYNC else RESYNC, namespace, "")
+                )
 
     async def run_audits(self) -> None:
         """Compare the cache with the API server periodically.
 
-        The first comparison runs immediately, because the broker's copies of deleted resources are kept until it ends.
+        The first comparison runs immediately, because the broker's copies of deleted resources are
+        kept until it ends.
         """
         while True:
             try:
@@ -109,7 +122,9 @@ class Resync:
         if broker.state is not BrokerState.READY:
             self._queue_schedulers_to_show_outage(namespace)
             # Skip resources whose status already reports the broker's state.
-            self._enqueue(entry for entry in waiting if entry.reason not in _waiting_reasons(broker.state))
+            self._enqueue(
+                entry for entry in waiting if entry.reason not in _waiting_reasons(broker.state)
+            )
             return
         self._enqueue(entry for entry in waiting if entry.key.kind == model.FLOW_RUN)
         await self._find_active_cronjobs(namespace)
@@ -128,8 +143,9 @@ class Resync:
         can_inspect = True
         pooled = ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
-            # If a Queue is recreated with another queueName, the broker has two entries for it. Sort the current one
-            # last and take it out of `listed`, which leaves the older one to be cleaned up below.
+            # If a Queue is recreated with another queueName, the broker has two entries for it.
+            # Sort the current one last and take it out of `listed`, which leaves the older one to
+            # be cleaned up below.
             owned = listed.get(key, [])
             owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
             stored = stored_of(owned.pop(), pooled) if owned else None
@@ -149,7 +165,10 @@ class Resync:
             if ctx.registry.may_be_outdated(key):
                 ctx.queue.add(key)
             if needs_work(
-                entry, stored, rejected=ctx.registry.is_rejected(entry), undeclared=ctx.statuses.undeclared(key.kind)
+                entry,
+                stored,
+                rejected=ctx.registry.is_rejected(entry),
+                undeclared=ctx.statuses.undeclared(key.kind),
             ):
                 self._queue_with_stored(entry, stored)
         # No cached resource has claimed the definitions that remain in `listed`.
@@ -163,7 +182,9 @@ class Resync:
         if broker is None or broker.state is not BrokerState.READY:
             self._queue_schedulers_to_show_outage(namespace)
             return
-        entries = [entry for entry in ctx.registry.of(namespace, model.JOB_SCHEDULER) if not entry.paused]
+        entries = [
+            entry for entry in ctx.registry.of(namespace, model.JOB_SCHEDULER) if not entry.paused
+        ]
         pooled = ctx.registry.pooled_queues(namespace)
         try:
             listed = await self._list(namespace) if entries else {}
@@ -171,7 +192,9 @@ class Resync:
                 for item in listed.get(entry.key, ()):
                     stored = await self._with_blocker(entry.key, stored_of(item, pooled), pooled)
                     # If the cache entry was replaced during the calls above, `stored` may be stale.
-                    if ctx.registry.entries.get(entry.key) is entry and has_new_health(entry, stored):
+                    if ctx.registry.entries.get(entry.key) is entry and has_new_health(
+                        entry, stored
+                    ):
                         self._queue_with_stored(entry, stored)
         except errors.AnvilError as error:
             ctx.log.info("broker_silent", namespace=namespace, error=str(error))
@@ -182,7 +205,11 @@ class Resync:
             # The operator works without permission to read CronJobs.
             with contextlib.suppress(KubeError), kube.broker_lane():
                 cronjobs = self._ctx.kube.list("CronJob", namespace)
-                active = {item["metadata"]["name"] async for item in cronjobs if not item["spec"].get("suspend")}
+                active = {
+                    item["metadata"]["name"]
+                    async for item in cronjobs
+                    if not item["spec"].get("suspend")
+                }
                 registry.active_cronjobs[namespace] = active
 
     def _queue_schedulers_to_show_outage(self, namespace: str) -> None:
@@ -198,21 +225,40 @@ class Resync:
             outage = run_health.outage(broker.lost_node if broker else "", is_shown=should_show)
             is_outage_unreported = outage is not None and outage.message != entry.health_message
             has_deadline = entry.overdue_at_ms > 0
-            is_newly_overdue = has_deadline and entry.overdue_at_ms <= now_ms and not entry.is_overdue
+            is_newly_overdue = (
+                has_deadline and entry.overdue_at_ms <= now_ms and not entry.is_overdue
+            )
             if entry.synced and (is_outage_unreported or is_newly_overdue):
                 self._ctx.queue.add(entry.key)
 
     async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:
         """Look up what blocks a scheduler's latest run, unless that run has finished. Raises AnvilError."""
-        run_id, finished = stored.last_flow_id or stored.last_job_id, self._ctx.registry.finished_runs
+        run_id, finished = (
+            stored.last_flow_id or stored.last_job_id,
+            self._ctx.registry.finished_runs,
+        )
         entries, stored = self._ctx.registry.entries, self._ctx.registry.with_hazard(key, stored)
-        if stored.health is not None and stored.health.unserved_queue and key in entries and entries[key].has_handlers:
+        if (
+            stored.health is not None
+            and stored.health.unserved_queue
+            and key in entries
+            and entries[key].has_handlers
+        ):
             pool = entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
-            return msgspec.structs.replace(stored, blocker=blockers.no_runner(pool.message if pool else ""))
-        if not run_id or finished.get(key) == run_id or stored.health is None or stored.health.unserved_queue:
+            return msgspec.structs.replace(
+                stored, blocker=blockers.no_runner(pool.message if pool else "")
+            )
+        if (
+            not run_id
+            or finished.get(key) == run_id
+            or stored.health is None
+            or stored.health.unserved_queue
+        ):
             return stored
         inspect = runs.inspect_flow if stored.last_flow_id else runs.inspect_job
-        is_finished, blocker, slot_wait = await inspect(self._ctx.brokers, key.namespace, run_id, pooled)
+        is_finished, blocker, slot_wait = await inspect(
+            self._ctx.brokers, key.namespace, run_id, pooled
+        )
         if is_finished:
             finished[key] = run_id
         return msgspec.structs.replace(stored, blocker=blocker, slot_wait=slot_wait)
@@ -220,13 +266,14 @@ class Resync:
     def _queue_with_stored(self, entry: Entry, stored: Stored | None) -> None:
         """Queue a resource, and keep the broker's copy of it, `stored`, for its reconciliation.
 
-        If only its status needs updating, it is delayed to the next free time slot, which spaces out status writes.
+        If only its status needs updating, it is delayed to the next free time slot, which spaces
+        out status writes.
         """
         registry, queue = self._ctx.registry, self._ctx.queue
         registry.stored[entry.key] = stored
         if entry.synced and not has_drifted(entry, stored):
-            # Each call of `_slot_s` takes a slot, and pushes the next one further out. A queued resource must not take
-            # another on every resync, or the delays would grow forever.
+            # Each call of `_slot_s` takes a slot, and pushes the next one further out. A queued
+            # resource must not take another on every resync, or the delays would grow forever.
             if not queue.is_queued(entry.key):
                 queue.add(entry.key, self._slot_s())
         else:
@@ -245,8 +292,9 @@ class Resync:
     async def _list(self, namespace: str) -> dict[model.Key, list[system_service_pb2.Definition]]:
         """Return the broker's operator-managed definitions, grouped by the resource that owns them. Raises AnvilError.
 
-        `owner.manager` names the installation of the operator that applied a definition, and any installation counts.
-        As a side effect, this tells the notices (alerts) about each definition's failed runs.
+        `owner.manager` names the installation of the operator that applied a definition, and any
+        installation counts. As a side effect, this tells the notices (alerts) about each
+        definition's failed runs.
         """
         stored: dict[model.Key, list[system_service_pb2.Definition]] = {}
         for item in await self._ctx.brokers.definitions(namespace, owner_namespace=namespace):
@@ -256,7 +304,9 @@ class Resync:
                 self._ctx.notices.observe_runs(key, item)
         return stored
 
-    async def _sweep(self, namespace: str, key: model.Key, stored: system_service_pb2.Definition) -> None:
+    async def _sweep(
+        self, namespace: str, key: model.Key, stored: system_service_pb2.Definition
+    ) -> None:
         """Clean up the broker's copy of a resource after confirming that the resource no longer exists."""
         ctx = self._ctx
         entry = ctx.registry.entries.get(key)
@@ -267,16 +317,26 @@ class Resync:
         if live is not None and live.uid == stored.owner.uid:
             return
         if live is not None and stored_name(live) == stored.name:
-            # The resource was recreated with the same name. Reconciling it makes it the owner of the broker's copy.
+            # The resource was recreated with the same name. Reconciling it makes it the owner of
+            # the broker's copy.
             ctx.queue.add(key)
             return
         ctx.telemetry.drift.labels(key.kind, "release" if stored.owner.retain else "delete").inc()
-        ctx.log.info("orphan_swept", kind=key.kind, namespace=namespace, name=key.name, retain=stored.owner.retain)
+        ctx.log.info(
+            "orphan_swept",
+            kind=key.kind,
+            namespace=namespace,
+            name=key.name,
+            retain=stored.owner.retain,
+        )
         try:
             await definition_controller.delete_or_release(ctx, key, stored.name, stored.owner)
         except errors.AnvilError as error:
-            # Removal can fail, for example if a scheduler still uses the template. The next resync tries again.
-            ctx.log.info("sweep_failed", kind=key.kind, namespace=namespace, name=key.name, error=str(error))
+            # Removal can fail, for example if a scheduler still uses the template. The next resync
+            # tries again.
+            ctx.log.info(
+                "sweep_failed", kind=key.kind, namespace=namespace, name=key.name, error=str(error)
+            )
 
     async def audit(self) -> None:
         """Compare the names and generations of all resources with the cache. Raises KubeError."""
@@ -307,7 +367,9 @@ class Resync:
     async def _remove_overdue_finalizer(self, key: model.Key, meta: Mapping[str, Any]) -> None:
         """Remove an overdue finalizer. kopf stops trying after about 20 seconds of API server downtime."""
         now_ms = self._ctx.clock.wall_ms()
-        resource = await observe.resource(self._ctx.kube, key) if "deletionTimestamp" in meta else None
+        resource = (
+            await observe.resource(self._ctx.kube, key) if "deletionTimestamp" in meta else None
+        )
         if resource is None or now_ms - run.deletion_deadline_ms(resource, now_ms) < OVERDUE_MS:
             return
         others = [item for item in meta["finalizers"] if item != model.FINALIZER]
@@ -315,7 +377,9 @@ class Resync:
         try:
             await self._ctx.kube.patch(key.kind, key.namespace, key.name, patch)
         except KubeError as error:
-            self._ctx.log.info("finalizer_not_removed", namespace=key.namespace, name=key.name, error=str(error))
+            self._ctx.log.info(
+                "finalizer_not_removed", namespace=key.namespace, name=key.name, error=str(error)
+            )
 
     def _compare(self, key: model.Key, generation: int) -> None:
         if key.kind == model.BROKER:
@@ -343,7 +407,9 @@ class Resync:
 
     def _drop_vanished(self, kind: str, seen: dict[model.Key, int]) -> None:
         """Queue resources whose deletion was missed, so that they are evicted and a resync can clean them up."""
-        for key in [key for key in self._ctx.registry.entries if key.kind == kind and key not in seen]:
+        for key in [
+            key for key in self._ctx.registry.entries if key.kind == kind and key not in seen
+        ]:
             self._ctx.queue.add(key)
 
     def _measure(self) -> None:
@@ -351,7 +417,9 @@ class Resync:
         telemetry, now = self._ctx.telemetry, self._ctx.clock.monotonic_ms()
         for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)
-        counts: dict[tuple[str, str], int] = defaultdict(int)  # By kind, and by readiness as "true" or "false".
+        counts: dict[tuple[str, str], int] = defaultdict(
+            int
+        )  # By kind, and by readiness as "true" or "false".
         for entry in self._ctx.registry.entries.values():
             counts[entry.key.kind, str(entry.synced).lower()] += 1
         telemetry.lost_nodes.clear()
@@ -364,7 +432,9 @@ class Resync:
         telemetry.overdue.clear()
         for entry in self._ctx.registry.entries.values():
             if entry.overdue_at_ms:
-                telemetry.overdue.labels(entry.key.namespace, entry.key.name).set(entry.overdue_at_ms / 1_000)
+                telemetry.overdue.labels(entry.key.namespace, entry.key.name).set(
+                    entry.overdue_at_ms / 1_000
+                )
         telemetry.objects.clear()
         for (kind, ready), count in counts.items():
             telemetry.objects.labels(kind, ready).set(count)

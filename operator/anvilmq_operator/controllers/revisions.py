@@ -1,6 +1,7 @@
 """Keeps the handlers of each revision of a FlowTemplate in a ControllerRevision, for as long as a run needs them.
 
-Kubernetes' edit and admin roles cannot write that kind. The broker records which revisions its runs are pinned to.
+Kubernetes' edit and admin roles cannot write that kind. The broker records which revisions its runs
+are pinned to.
 """
 
 from __future__ import annotations
@@ -27,7 +28,9 @@ async def save(ctx: Context, template: model.Resource) -> None:
     if not (handlers := list(inline.handlers(key.kind, key.name, template.spec))):
         return
     try:
-        await _create(ctx, template, _current_name(template), template.generation, {"handlers": handlers})
+        await _create(
+            ctx, template, _current_name(template), template.generation, {"handlers": handlers}
+        )
     except KubeError as error:
         if not error.is_denied or definition.pins_runs(template):
             raise
@@ -36,35 +39,52 @@ async def save(ctx: Context, template: model.Resource) -> None:
 async def adopt(ctx: Context, template: model.Resource, spec_hashes: Collection[str]) -> None:
     """After a cluster restore, move a template's revisions from its old UID to its new one. Raises KubeError.
 
-    A revision is named after its template's UID, and a restore leaves it without an owner. Those with one of the
-    `spec_hashes`, which runs still need, are copied to their new names. All of the old ones are deleted.
+    A revision is named after its template's UID, and a restore leaves it without an owner. Those
+    with one of the `spec_hashes`, which runs still need, are copied to their new names. All of the
+    old ones are deleted.
     """
     key = template.key
     may_have_revisions = spec_hashes or definition.has_handlers(template)
     if not may_have_revisions or not ctx.settings.runs_handlers:
         return
-    listed = ctx.kube.list(REVISION, key.namespace, metadata_only=True, label_selector=_TEMPLATE_UID)
-    ownerless = [item["metadata"] async for item in listed if not item["metadata"].get("ownerReferences")]
+    listed = ctx.kube.list(
+        REVISION, key.namespace, metadata_only=True, label_selector=_TEMPLATE_UID
+    )
+    ownerless = [
+        item["metadata"] async for item in listed if not item["metadata"].get("ownerReferences")
+    ]
     for metadata in ownerless:
         old_uid = metadata["labels"][_TEMPLATE_UID]
         live = await ctx.kube.find(REVISION, key.namespace, metadata["name"])
         if old_uid == template.uid or not live:
             continue  # It already has the right name, or has just been deleted.
-        # Handlers are named TEMPLATE/STEP, so any one of them shows which template the revision belongs to.
+        # Handlers are named TEMPLATE/STEP, so any one of them shows which template the revision
+        # belongs to.
         if not live["data"]["handlers"][0]["name"].startswith(f"{key.name}/"):
             continue
         for pinned_hash in spec_hashes:
             if revision_name(old_uid, pinned_hash) == metadata["name"]:
-                await _create(ctx, template, revision_name(template.uid, pinned_hash), live["revision"], live["data"])
+                await _create(
+                    ctx,
+                    template,
+                    revision_name(template.uid, pinned_hash),
+                    live["revision"],
+                    live["data"],
+                )
         await ctx.kube.delete(REVISION, key.namespace, metadata["name"], metadata["uid"])
 
 
 async def delete_if_orphaning(ctx: Context, template: model.Resource) -> None:
     """Delete the revisions of a template that is being deleted with --cascade=orphan. Raises KubeError.
 
-    Nothing can use them afterwards, and Kubernetes cannot remove the owner of one that version 0.5 or earlier stored.
+    Nothing can use them afterwards, and Kubernetes cannot remove the owner of one that version 0.5
+    or earlier stored.
     """
-    if template.deleting and "orphan" in template.finalizers and model.WORKER_POOL in ctx.settings.kinds:
+    if (
+        template.deleting
+        and "orphan" in template.finalizers
+        and model.WORKER_POOL in ctx.settings.kinds
+    ):
         await _keep_only(ctx, template, set())
 
 
@@ -78,7 +98,8 @@ async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) 
         stored = await ctx.brokers.template(key.namespace, key.name)
         status = definition.with_run_counts(status, stored.runs.outdated, stored.runs.uncounted)
         if model.WORKER_POOL in ctx.settings.kinds:
-            # Keep the current revision and those with runs, or none if the operator is set not to run handlers.
+            # Keep the current revision and those with runs, or none if the operator is set not to
+            # run handlers.
             needed = {stored.owner.spec_hash, *stored.runs.outdated_spec_hashes}
             await _keep_only(ctx, template, needed if ctx.settings.runs_handlers else set())
         # Outdated runs are on older revisions, and uncounted runs are outside the template's
@@ -88,14 +109,21 @@ async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) 
     except errors.NotFound:
         return status
     except (errors.AnvilError, KubeError) as error:
-        ctx.log.info("sweep_failed", kind=key.kind, namespace=key.namespace, name=key.name, error=str(error))
+        ctx.log.info(
+            "sweep_failed", kind=key.kind, namespace=key.namespace, name=key.name, error=str(error)
+        )
     ctx.queue.add(key, ctx.settings.resync_seconds / 4)
     return status
 
 
 async def _keep_only(ctx: Context, template: model.Resource, spec_hashes: set[str]) -> None:
-    namespace, needed = template.key.namespace, {revision_name(template.uid, one) for one in spec_hashes}
-    listed = ctx.kube.list(REVISION, namespace, metadata_only=True, label_selector=f"{_TEMPLATE_UID}={template.uid}")
+    namespace, needed = (
+        template.key.namespace,
+        {revision_name(template.uid, one) for one in spec_hashes},
+    )
+    listed = ctx.kube.list(
+        REVISION, namespace, metadata_only=True, label_selector=f"{_TEMPLATE_UID}={template.uid}"
+    )
     uids = {item["metadata"]["name"]: item["metadata"]["uid"] async for item in listed}
     for name in sorted(uids.keys() - needed):
         await ctx.kube.delete(REVISION, namespace, name, uids[name])
@@ -109,17 +137,34 @@ def _current_name(template: model.Resource) -> str:
     return revision_name(template.uid, spec_hash(template.key.name, template.spec))
 
 
-async def _create(ctx: Context, template: model.Resource, name: str, number: int, data: dict[str, Any]) -> None:
+async def _create(
+    ctx: Context, template: model.Resource, name: str, number: int, data: dict[str, Any]
+) -> None:
     key = template.key
     metadata = {
         "name": name,
         "namespace": key.namespace,
-        "labels": ctx.settings.broker_defaults.common_labels | {n.MANAGED_BY: n.MANAGER, _TEMPLATE_UID: template.uid},
-        "ownerReferences": [{"apiVersion": model.API_VERSION, "kind": key.kind, "name": key.name, "uid": template.uid}],
+        "labels": ctx.settings.broker_defaults.common_labels
+        | {n.MANAGED_BY: n.MANAGER, _TEMPLATE_UID: template.uid},
+        "ownerReferences": [
+            {
+                "apiVersion": model.API_VERSION,
+                "kind": key.kind,
+                "name": key.name,
+                "uid": template.uid,
+            }
+        ],
     }
-    manifest = {"apiVersion": "apps/v1", "kind": REVISION, "metadata": metadata, "revision": number, "data": data}
+    manifest = {
+        "apiVersion": "apps/v1",
+        "kind": REVISION,
+        "metadata": metadata,
+        "revision": number,
+        "data": data,
+    }
     try:
-        # A patch of the metadata encodes `data` again, and is refused unless that gives the same bytes.
+        # A patch of the metadata encodes `data` again, and is refused unless that gives the same
+        # bytes.
         await ctx.kube.create(REVISION, manifest, canonical=True)
     except KubeError as error:
         if not error.is_conflict:

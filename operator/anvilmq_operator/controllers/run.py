@@ -30,8 +30,13 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     """Submit, update or expire a FlowRun. If `resource` is None, read it from the API server."""
     # The poller, which asks the broker about flows, leaves its result here and queues the run.
     polled = ctx.registry.flows.pop(key, None)
-    # After polling the broker, fetch the FlowRun again, because the copy from the watch event may be stale.
-    current = resource if resource is not None and polled is None else await observe.resource(ctx.kube, key)
+    # After polling the broker, fetch the FlowRun again, because the copy from the watch event may
+    # be stale.
+    current = (
+        resource
+        if resource is not None and polled is None
+        else await observe.resource(ctx.kube, key)
+    )
     if current is None:
         ctx.registry.forget(key)
         ctx.run_line.forget(key)
@@ -56,7 +61,9 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
             return  # The FlowRun was deleted or replaced.
     if step.submit:
         await _submit(ctx, current)
-    elif not current.is_paused or step.expires_ms is not None:  # A finished run's TTL applies even during a pause.
+    elif (
+        not current.is_paused or step.expires_ms is not None
+    ):  # A finished run's TTL applies even during a pause.
         await _record_and_expire(ctx, current, step.expires_ms)
 
 
@@ -92,7 +99,9 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
             if live is None or live.uid != resource.uid:
                 return
             resource = live
-            if not plan.needs_cancellation(resource) or await _has_no_flow_or_no_broker(ctx, resource):
+            if not plan.needs_cancellation(resource) or await _has_no_flow_or_no_broker(
+                ctx, resource
+            ):
                 return
             flow_id = flow_id or await _cancel(ctx, resource)
             if not flow_id:
@@ -106,11 +115,15 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
         except (KubeError, errors.AnvilError) as error:
             action = "follow the flow's clean-up" if flow_id else "cancel the flow"
             cause = (
-                str(error) if isinstance(error, KubeError) else f"cannot {action} because the broker is not responding"
+                str(error)
+                if isinstance(error, KubeError)
+                else f"cannot {action} because the broker is not responding"
             )
             if not is_error_reported:
                 is_error_reported = True
-                await _report_deleting(ctx, resource, plan.deleting(resource, cause, ctx.clock.wall_ms()))
+                await _report_deleting(
+                    ctx, resource, plan.deleting(resource, cause, ctx.clock.wall_ms())
+                )
             wait_s = retry_s
             retry_s = min(retry_s * 2, MAX_WAIT_S)
         if ctx.clock.wall_ms() >= plan.deletion_deadline_ms(resource, ctx.clock.wall_ms()):
@@ -144,8 +157,13 @@ async def _prepare_step(ctx: Context, key: model.Key, resource: model.Resource) 
         # Runs that share a concurrency limit are submitted in order, so first load any waiting
         # ones that the watch has not delivered yet.
         await ctx.run_line.complete(key.namespace)
-    # A finished run gets an empty view. Its template may be gone, and each lookup would then cost an API request.
-    template = TemplateView(name) if plan.is_finished(resource) else await ctx.template(key.namespace, name)
+    # A finished run gets an empty view. Its template may be gone, and each lookup would then cost
+    # an API request.
+    template = (
+        TemplateView(name)
+        if plan.is_finished(resource)
+        else await ctx.template(key.namespace, name)
+    )
     step = plan.decide(resource, broker, template, ctx.clock.wall_ms())
     if step.submit and (earlier := ctx.run_line.find_ahead(key)):
         step = plan.Step(status=plan.behind(resource, earlier, ctx.clock.wall_ms()))
@@ -183,7 +201,9 @@ async def _cancel(ctx: Context, resource: model.Resource) -> str | None:
     try:
         flow_id = plan.flow_id(resource) or await _run(ctx, resource)
         request = definitions.cancel_request(flow_id, resource.key)
-        await ctx.brokers.call(resource.key.namespace, "CancelFlow", lambda admin: admin.cancel_flow(request))
+        await ctx.brokers.call(
+            resource.key.namespace, "CancelFlow", lambda admin: admin.cancel_flow(request)
+        )
     except (errors.NotFound, model.Malformed):
         return None
     except errors.AnvilError as error:
@@ -194,7 +214,9 @@ async def _cancel(ctx: Context, resource: model.Resource) -> str | None:
     return flow_id
 
 
-async def _follow_cleanup(ctx: Context, resource: model.Resource, flow_id: str) -> model.Resource | None:
+async def _follow_cleanup(
+    ctx: Context, resource: model.Resource, flow_id: str
+) -> model.Resource | None:
     """Report a clean-up that the deletion waits for, and return the updated FlowRun. Return None if there is none."""
     if resource.spec.get("deletionPolicy") != "CancelAndWait":
         return None
@@ -203,7 +225,8 @@ async def _follow_cleanup(ctx: Context, resource: model.Resource, flow_id: str) 
         status = plan.cleaning_up(resource, root, now_ms)
     else:
         summary = (await runs.summaries(ctx.brokers, namespace, [flow_id])).get(flow_id)
-        # A pod outlives its job's lease after a timeout, a forced deletion or a crash of the runner.
+        # A pod outlives its job's lease after a timeout, a forced deletion or a crash of the
+        # runner.
         listed = ctx.kube.list("Pod", namespace, label_selector=f"{attempt.FLOW_ID}={flow_id}")
         stopping = [pod async for pod in listed if attempts.may_be_running(pod, LOST_POD_S, now_ms)]
         if not (stopping or (summary and summary.counts.active)):
@@ -219,7 +242,8 @@ async def _was_retried_since_poll(ctx: Context, resource: model.Resource) -> boo
         return False
     flow_id = plan.flow_id(resource)
     return plan.was_retried(
-        resource, (await runs.summaries(ctx.brokers, resource.key.namespace, [flow_id])).get(flow_id)
+        resource,
+        (await runs.summaries(ctx.brokers, resource.key.namespace, [flow_id])).get(flow_id),
     )
 
 
@@ -240,13 +264,20 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
     try:
         flow_id = await _run(ctx, resource)
     except model.Malformed as error:
-        status = plan.rejected(resource, Verdict(Reason.INVALID_SPEC, str(error)), ctx.clock.wall_ms())
+        status = plan.rejected(
+            resource, Verdict(Reason.INVALID_SPEC, str(error)), ctx.clock.wall_ms()
+        )
     except errors.AnvilError as error:
         verdict = verdicts.from_error(error)
         if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
-            ctx.retry_resync(resource.key.namespace)  # An early resync of the namespace queues this run again.
-        # If only this template is the problem, the runs of other templates need not wait behind this one.
-        ctx.run_line.note_rejection(resource.key, is_rejected=verdict.reason is Reason.TEMPLATE_NOT_READY)
+            ctx.retry_resync(
+                resource.key.namespace
+            )  # An early resync of the namespace queues this run again.
+        # If only this template is the problem, the runs of other templates need not wait behind
+        # this one.
+        ctx.run_line.note_rejection(
+            resource.key, is_rejected=verdict.reason is Reason.TEMPLATE_NOT_READY
+        )
         status = plan.rejected(resource, verdict, ctx.clock.wall_ms())
     else:
         ctx.reset_resync_backoff(resource.key.namespace)
@@ -263,24 +294,33 @@ async def _run(ctx: Context, resource: model.Resource) -> str:
     return str(response.flow_id)
 
 
-async def _record_and_expire(ctx: Context, resource: model.Resource, expires_ms: int | None) -> None:
+async def _record_and_expire(
+    ctx: Context, resource: model.Resource, expires_ms: int | None
+) -> None:
     """Update the annotation that survives a cluster restore, and apply the TTL. Report it if either is denied."""
     key = resource.key
     try:
         if expires_ms is not None and await _expire(ctx, resource, expires_ms):
             return
         if record := plan.record(resource):
-            # The UID keeps the annotation off a new FlowRun with the same name, which would then never run.
+            # The UID keeps the annotation off a new FlowRun with the same name, which would then
+            # never run.
             patch = {"metadata": {"uid": resource.uid, "annotations": {model.RUN_RECORD: record}}}
             await ctx.kube.patch(key.kind, key.namespace, key.name, patch)
     except KubeError as error:
         if error.is_not_found:
             return
-        if error.is_denied and conditions.reason_of(resource.status, Condition.RECONCILING) != Reason.REQUEST_DENIED:
+        if (
+            error.is_denied
+            and conditions.reason_of(resource.status, Condition.RECONCILING)
+            != Reason.REQUEST_DENIED
+        ):
             message = f"cannot annotate or delete the FlowRun: {error.message}"
             await ctx.events.post(resource, Reason.REQUEST_DENIED, message, warning=True)
             if plan.is_finished(resource):
-                await ctx.write_status(resource, plan.denied(resource, message, ctx.clock.wall_ms()))
+                await ctx.write_status(
+                    resource, plan.denied(resource, message, ctx.clock.wall_ms())
+                )
         raise
     if conditions.reason_of(resource.status, Condition.RECONCILING) == Reason.REQUEST_DENIED:
         await ctx.write_status(resource, plan.recovered(resource, ctx.clock.wall_ms()))
@@ -302,15 +342,15 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bo
         # causes another reconciliation. Leave the Event to that one, so it is not posted twice.
         is_annotation_current = plan.record(resource) is None
         if is_annotation_current:
-            message = (
-                f"the FlowRun is kept because {tool} would recreate it and run it again; remove its manifest instead"
-            )
+            message = f"the FlowRun is kept because {tool} would recreate it and run it again; remove its manifest instead"
             await ctx.events.post(resource, "TTLIgnored", message)
         return False
     broker = await ctx.broker(resource.key.namespace)
     if broker.state is BrokerState.READY and await _was_retried_since_poll(ctx, resource):
         return False  # The next poll updates the status, which restarts the TTL.
-    await ctx.kube.delete(resource.key.kind, resource.key.namespace, resource.key.name, resource.uid)
+    await ctx.kube.delete(
+        resource.key.kind, resource.key.namespace, resource.key.name, resource.uid
+    )
     return True
 
 
@@ -321,6 +361,7 @@ async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any])
     updated = msgspec.structs.replace(resource, status=status)
     has_started = plan.flow_id(updated) != plan.flow_id(resource)
     if written and (has_started or plan.is_finished(updated) or plan.is_finished(resource)):
-        # Status writes do not trigger reconciliation, so requeue the run to record it and to start its TTL timer.
+        # Status writes do not trigger reconciliation, so requeue the run to record it and to start
+        # its TTL timer.
         ctx.queue.add(resource.key)
     return written

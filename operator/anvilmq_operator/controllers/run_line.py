@@ -22,8 +22,10 @@ class _Pending:
 
     Attributes:
         arrival: Its place among the watch events, or 0 if it was listed or has had to wait.
-        has_begun_submission: Whether its flow may already exist, in which case its template no longer matters.
-        is_rejected: Whether its last submission was rejected for a reason that other templates do not share.
+        has_begun_submission: Whether its flow may already exist, in which case its template no
+            longer matters.
+        is_rejected: Whether its last submission was rejected for a reason that other templates do
+            not share.
         is_denied: Whether the operator may not write its status, and so cannot submit it.
     """
 
@@ -40,18 +42,20 @@ class _Pending:
     @property
     def place(self) -> tuple[str, int, str]:
         """The key that sorts runs into their order in the line."""
-        # The time of creation has a precision of one second, so the order of arrival and then the name break ties.
+        # The time of creation has a precision of one second, so the order of arrival and then the
+        # name break ties.
         return self.created, self.arrival, self.key.name
 
 
 class RunLine:
     """The line of FlowRuns that have not been submitted to the broker yet, oldest first.
 
-    Runs *compete* if they share a concurrency limit. Each run waits for the nearest competitor ahead of it, and is
-    called its *follower*. It is *woken*, or queued for reconciliation, when it may no longer have to wait.
+    Runs *compete* if they share a concurrency limit. Each run waits for the nearest competitor
+    ahead of it, and is called its *follower*. It is *woken*, or queued for reconciliation, when it
+    may no longer have to wait.
 
-    Runs that were created in the same second are ordered by their *arrival number*, which counts watch events and is
-    kept only in memory, and then by name.
+    Runs that were created in the same second are ordered by their *arrival number*, which counts
+    watch events and is kept only in memory, and then by name.
     """
 
     def __init__(self, kube: Kube, registry: Registry, wake: Callable[[model.Key], None]) -> None:
@@ -67,14 +71,21 @@ class RunLine:
     def observe(self, resource: model.Resource) -> None:
         """Add a FlowRun to the line or update it there. Remove it if it no longer waits to be submitted."""
         key = resource.key
-        if run.flow_id(resource) or run.is_finished(resource) or resource.deleting or resource.is_paused:
+        if (
+            run.flow_id(resource)
+            or run.is_finished(resource)
+            or resource.deleting
+            or resource.is_paused
+        ):
             self.forget(key)
             return
         line = self._pending[key.namespace]
         if key.name not in line or line[key.name].uid != resource.uid:
             reference = resource.spec["templateRef"]
             version = reference.get("version", "")
-            line[key.name] = _Pending(key, resource.uid, resource.created, reference["name"], version)
+            line[key.name] = _Pending(
+                key, resource.uid, resource.created, reference["name"], version
+            )
         pending = line[key.name]
         pending.has_begun_submission = "submitTime" in resource.status
         reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
@@ -90,8 +101,8 @@ class RunLine:
     def note_event(self, key: model.Key, event_type: str | None) -> None:
         """Number a new FlowRun in its order of arrival.
 
-        `event_type` is None for a run from the watch's initial list. That list is not in order of creation, so older
-        runs may still be unknown, and the namespace is marked for `complete`.
+        `event_type` is None for a run from the watch's initial list. That list is not in order of
+        creation, so older runs may still be unknown, and the namespace is marked for `complete`.
         """
         if (pending := self._pending[key.namespace].get(key.name)) is None:
             return
@@ -100,7 +111,9 @@ class RunLine:
         elif event_type is None:
             self._incomplete.add(key.namespace)
 
-    def note_rejection(self, key: model.Key, *, is_rejected: bool = False, is_denied: bool = False) -> None:
+    def note_rejection(
+        self, key: model.Key, *, is_rejected: bool = False, is_denied: bool = False
+    ) -> None:
         """Record why a run could not be submitted. If that has changed, wake its followers, which may now pass it.
 
         Args:
@@ -146,11 +159,15 @@ class RunLine:
         if not slots:
             return None  # A run without a concurrency limit has no competitors.
         templates = {other.template for other in line.values()}
-        competitors = {name for name in templates if slots & self._registry.slots_of(key.namespace, name)}
+        competitors = {
+            name for name in templates if slots & self._registry.slots_of(key.namespace, name)
+        }
         ahead = [
             other
             for other in line.values()
-            if other.template in competitors and other.place < own.place and self._holds_up(other, own)
+            if other.template in competitors
+            and other.place < own.place
+            and self._holds_up(other, own)
         ]
         if not ahead:
             return None
@@ -168,7 +185,8 @@ class RunLine:
             return
         self.observe(resource)
         if key.name in self._pending[key.namespace]:
-            # If the run is deleted now, the watch may never report it. Reconciling it then takes it out of the line.
+            # If the run is deleted now, the watch may never report it. Reconciling it then takes it
+            # out of the line.
             self._wake(key)
 
     def _forget_arrivals(self, namespace: str, up_to: float) -> None:
@@ -198,7 +216,9 @@ class RunLine:
         if template is None:
             return False
         is_applied = bool(template.hash)  # The hash is empty until the broker has the current spec.
-        if not (is_applied or self._registry.is_being_applied(pending.key.namespace, pending.template)):
+        if not (
+            is_applied or self._registry.is_being_applied(pending.key.namespace, pending.template)
+        ):
             return False
         accepts_any_version = not pending.version
         return accepts_any_version or pending.version == template.version

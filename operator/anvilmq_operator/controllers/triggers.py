@@ -30,13 +30,17 @@ async def start_requested_run(
         return status
     status = status or dict(resource.status)
     if ctx.clock.wall_ms() - (conditions.parse_ms(request["requestTime"]) or 0) > TIMEOUT_MS:
-        outcome = {"message": "the run was not confirmed within an hour; check whether it ran, then request it again"}
+        outcome = {
+            "message": "the run was not confirmed within an hour; check whether it ran, then request it again"
+        }
     elif definition.is_applied(msgspec.structs.replace(resource, status=status)):
         outcome = await _send(ctx, resource, request["id"])
     else:
         outcome = {}  # The run must not use the previous spec.
     if "jobId" in outcome:
-        await ctx.events.post(resource, "Triggered", f"request {request['id']} started {outcome['jobId']}")
+        await ctx.events.post(
+            resource, "Triggered", f"request {request['id']} started {outcome['jobId']}"
+        )
     elif outcome:
         await ctx.events.post(resource, "TriggerFailed", outcome["message"], warning=True)
     else:
@@ -59,10 +63,14 @@ async def _record(ctx: Context, resource: model.Resource, request_id: str) -> di
 
 async def _send(ctx: Context, resource: model.Resource, request_id: str) -> dict[str, str]:
     """Return the run or the rejection, or nothing if the request must be repeated."""
-    request = TriggerSchedulerRequest(name=resource.key.name, run_key=f"trigger:{resource.uid}:{request_id}")
+    request = TriggerSchedulerRequest(
+        name=resource.key.name, run_key=f"trigger:{resource.uid}:{request_id}"
+    )
     try:
         run = await ctx.brokers.call(
-            resource.key.namespace, "TriggerScheduler", lambda admin: admin.trigger_scheduler(request)
+            resource.key.namespace,
+            "TriggerScheduler",
+            lambda admin: admin.trigger_scheduler(request),
         )
     except (errors.InvalidArgument, errors.FailedPrecondition, errors.AlreadyExists) as error:
         return {"message": error.message[: conditions.MAX_MESSAGE]}

@@ -37,7 +37,9 @@ class _Backup:
 class UpgradeBackups:
     """Makes one backup for each pending change of an image."""
 
-    def __init__(self, settings: Settings, brokers: Brokers, clock: Clock, queue: Callable[[model.Key], None]) -> None:
+    def __init__(
+        self, settings: Settings, brokers: Brokers, clock: Clock, queue: Callable[[model.Key], None]
+    ) -> None:
         self._timeout_s = settings.upgrade_timeout_seconds
         self._brokers = brokers
         self._clock = clock
@@ -47,7 +49,8 @@ class UpgradeBackups:
     def poll(self, namespace: str, change: ImageChange, *, can_start: bool) -> ImageChange:
         """Request the backup for an image change that has no outcome yet, and return the change.
 
-        After a success, the result has the file name in `backup`. After a failure or a timeout, it has a `message`.
+        After a success, the result has the file name in `backup`. After a failure or a timeout, it
+        has a `message`.
 
         Args:
             can_start: Whether the broker can be called now. The time limit runs even if it cannot.
@@ -55,7 +58,8 @@ class UpgradeBackups:
         now_ms = self._clock.monotonic_ms()
         request = self._backups.get(namespace)
         if request is None or not request.is_for(change):
-            # The deadline is kept only in memory, so the operator's own downtime does not count toward it.
+            # The deadline is kept only in memory, so the operator's own downtime does not count
+            # toward it.
             request = _Backup(change, now_ms + self._timeout_s * 1_000)
             self._backups[namespace] = request
         if not request.change.is_pending:
@@ -106,15 +110,23 @@ class UpgradeBackups:
         There can be one if the response to an earlier CreateBackup call was lost.
         """
         request = GetStorageInfoRequest(skip_counts=True)
-        info = await self._brokers.call(namespace, "GetStorageInfo", lambda admin: admin.get_storage_info(request))
+        info = await self._brokers.call(
+            namespace, "GetStorageInfo", lambda admin: admin.get_storage_info(request)
+        )
         is_recent = info.last_backup_at_ms >= (conditions.parse_ms(change.time) or 0)
-        return info.last_backup_path if is_recent and info.last_backup_path.endswith(f"-{LABEL}.db") else ""
+        return (
+            info.last_backup_path
+            if is_recent and info.last_backup_path.endswith(f"-{LABEL}.db")
+            else ""
+        )
 
     async def _create(self, namespace: str) -> str:
         """Make a backup and return its path, truncated for the Broker's status."""
         request = CreateBackupRequest(label=LABEL)
         response = await self._brokers.call(
-            namespace, "CreateBackup", lambda admin: admin.create_backup(request, timeout_s=self._timeout_s)
+            namespace,
+            "CreateBackup",
+            lambda admin: admin.create_backup(request, timeout_s=self._timeout_s),
         )
         return str(response.path)[:255]
 

@@ -53,18 +53,26 @@ class _Followed:
 class Upgrades:
     """Moves the Brokers to a new default image, a few at a time.
 
-    A Broker's *turn* is its own upgrade: a backup, a restart with the new image, and then success or failure. A
-    *member* is the state of one Broker. It is *absent* if it cannot restart now, for example because it is paused.
-    A *bystander* is an absent or unhealthy Broker, which gets the image without a turn.
+    A Broker's *turn* is its own upgrade: a backup, a restart with the new image, and then success
+    or failure. A *member* is the state of one Broker. It is *absent* if it cannot restart now, for
+    example because it is paused. A *bystander* is an absent or unhealthy Broker, which gets the
+    image without a turn.
 
     No method awaits, so two reconciliations cannot both take the last free turn.
     """
 
     def __init__(
-        self, settings: Settings, brokers: Brokers, registry: Registry, clock: Clock, queue: Callable[[model.Key], None]
+        self,
+        settings: Settings,
+        brokers: Brokers,
+        registry: Registry,
+        clock: Clock,
+        queue: Callable[[model.Key], None],
     ) -> None:
         image = model.default_image(settings.broker_defaults, settings.broker_image)
-        self._policy = Policy(image, settings.max_concurrent_upgrades, settings.upgrade_timeout_seconds * 1_000)
+        self._policy = Policy(
+            image, settings.max_concurrent_upgrades, settings.upgrade_timeout_seconds * 1_000
+        )
         self._registry = registry
         self._clock = clock
         self._queue = queue
@@ -163,7 +171,11 @@ class Upgrades:
         # The Broker keeps its current image until the backup has an outcome. Its turn then moves
         # from the BackingUp phase to Restarting.
         is_backing_up = self._advance_backup(followed, observed, spec, decision.image)
-        turn = decision.turn if is_backing_up else upgrade.after_backup(decision.turn, self._policy, now_ms)
+        turn = (
+            decision.turn
+            if is_backing_up
+            else upgrade.after_backup(decision.turn, self._policy, now_ms)
+        )
         followed.member = replace(member, turn=turn)
 
         has_turn_changed = followed.member != member
@@ -207,7 +219,9 @@ class Upgrades:
         """Update a Broker's state from the live objects that its reconciliation has read, and return that state."""
         namespace = observed.broker.key.namespace
         if followed := self._followed.get(namespace):
-            followed.is_blocked = False  # The Broker can be reconciled again, so undo `set_blocked`.
+            followed.is_blocked = (
+                False  # The Broker can be reconciled again, so undo `set_blocked`.
+            )
         self.load(observed.broker)
         followed = self._followed[namespace]
         followed.member = replace(
@@ -218,16 +232,22 @@ class Upgrades:
         )
         return followed
 
-    def _advance_backup(self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str) -> bool:
+    def _advance_backup(
+        self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str
+    ) -> bool:
         """Return whether the Broker must wait for a backup before it gets `image`.
 
         If `image` is new to it, this adds the change to its history (newest first), requests the
         backup, and stores the outcome once there is one.
         """
         namespace = followed.member.namespace
-        changes = image_changes.updated(followed.changes, observed, spec, image, self._clock.wall_ms())
+        changes = image_changes.updated(
+            followed.changes, observed, spec, image, self._clock.wall_ms()
+        )
         if changes and changes[0].is_pending:
-            latest = self.backups.poll(namespace, changes[0], can_start=image_changes.can_back_up(observed, spec))
+            latest = self.backups.poll(
+                namespace, changes[0], can_start=image_changes.can_back_up(observed, spec)
+            )
             changes = (latest, *changes[1:])
         followed.changes = changes
         if changes and changes[0].is_pending:
@@ -245,7 +265,9 @@ class Upgrades:
         members = [followed.member for followed in self._followed.values()]
         if any(upgrade.is_waiting(member, self._policy) for member in members):
             needed = self._registry.needing_newer_broker()
-            needed |= {namespace for namespace, followed in self._followed.items() if followed.is_too_old}
+            needed |= {
+                namespace for namespace, followed in self._followed.items() if followed.is_too_old
+            }
             members = [replace(member, is_needed=member.namespace in needed) for member in members]
         return upgrade.progress(members, self._policy, self._clock.wall_ms())
 
@@ -255,10 +277,16 @@ class Upgrades:
         state = self._progress()
         self._last_progress = state
         # These Brokers may now get the new image.
-        affected = set((state.next_turns - before.next_turns) | (state.bystanders - before.bystanders))
+        affected = set(
+            (state.next_turns - before.next_turns) | (state.bystanders - before.bystanders)
+        )
         if state.is_stopped != before.is_stopped:
             # Every waiting Broker shows in its UpToDate condition whether the upgrade has stopped.
-            affected |= {name for name, one in self._followed.items() if upgrade.is_waiting(one.member, self._policy)}
+            affected |= {
+                name
+                for name, one in self._followed.items()
+                if upgrade.is_waiting(one.member, self._policy)
+            }
         if before.is_proof_awaited and not state.is_proof_awaited:
             # Running on a replaced volume does not prove that the image can open existing data,
             # so such a Broker's turn could not succeed while others awaited that proof. Now it can.
@@ -276,8 +304,9 @@ def _from_status(broker: model.Resource) -> _Followed:
     if turn is not None and turn.image != image and changes:
         latest = changes[0]
         if latest.applied and latest.image != image:
-            # Neither the turn nor the history names the Broker's actual image, so the turn is obsolete. This happens
-            # after `helm rollback` to an older operator, which changes the image without updating these records.
+            # Neither the turn nor the history names the Broker's actual image, so the turn is
+            # obsolete. This happens after `helm rollback` to an older operator, which changes the
+            # image without updating these records.
             turn = None
     return _Followed(broker.uid, Member(broker.key.namespace, image, turn=turn), changes)
 
@@ -286,14 +315,18 @@ def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:
     """Return the member with the pinned image from the Broker's spec, and the health from its conditions."""
     status = broker.status
     # BrokerTooOld does not count as unhealthy, because the upgrade is its remedy.
-    is_stalled = conditions.reason_of(status, Condition.STALLED) not in (Reason.OK, Reason.BROKER_TOO_OLD)
+    is_stalled = conditions.reason_of(status, Condition.STALLED) not in (
+        Reason.OK,
+        Reason.BROKER_TOO_OLD,
+    )
     is_unreachable = conditions.reason_of(status, Condition.REACHABLE) == Reason.UNREACHABLE
     return replace(
         member,
         pinned_image=broker.spec.get("image") or "",
         # The condition dates from the last reconciliation, so it shows the previous spec.
         was_pinned=conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.PINNED,
-        is_healthy=conditions.is_true(status, Condition.READY) and not (is_stalled or is_unreachable),
+        is_healthy=conditions.is_true(status, Condition.READY)
+        and not (is_stalled or is_unreachable),
         is_absent=False,  # The caller sets this again if it still applies.
     )
 
@@ -301,4 +334,6 @@ def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:
 def _is_absent(broker: model.Resource) -> bool:
     """Return whether a Broker cannot restart with a new image now."""
     is_suspended = bool(broker.spec.get("suspend"))
-    return broker.deleting or broker.is_paused or is_suspended or migration.is_reported(broker.status)
+    return (
+        broker.deleting or broker.is_paused or is_suspended or migration.is_reported(broker.status)
+    )

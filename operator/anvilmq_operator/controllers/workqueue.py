@@ -67,8 +67,8 @@ class Workqueue:
             if waiting.when() <= due:
                 return
             waiting.cancel()
-        # Do not inherit the caller's context variables. They may select the API threads that are reserved for Brokers,
-        # and those set by kopf keep a whole Kubernetes object in memory.
+        # Do not inherit the caller's context variables. They may select the API threads that are
+        # reserved for Brokers, and those set by kopf keep a whole Kubernetes object in memory.
         self._waiting[key] = loop.call_at(due, self._due, key, context=contextvars.Context())
 
     def is_queued(self, key: Key) -> bool:
@@ -77,7 +77,9 @@ class Workqueue:
 
     def retry(self, key: Key) -> None:
         """Requeue the key with exponential backoff."""
-        failures = self._failures[key] = min(self._failures.get(key, 0) + 1, 64)  # 2**1024 overflows a float.
+        failures = self._failures[key] = min(
+            self._failures.get(key, 0) + 1, 64
+        )  # 2**1024 overflows a float.
         # Jitter prevents keys that failed together from retrying together.
         self.add(key, min(MAX_RETRY_S, FIRST_RETRY_S * 2**failures) * random.uniform(0.8, 1.2))
 

@@ -8,7 +8,14 @@ import msgspec
 
 from anvilmq.outcomes import HandlerFailed
 from anvilmq.pods.attempt import DISRUPTION, FAILURE, VERDICT, AttemptId
-from anvilmq.pods.pod_status import Failure, container_state, failure, init_containers, is_finished, main_containers
+from anvilmq.pods.pod_status import (
+    Failure,
+    container_state,
+    failure,
+    init_containers,
+    is_finished,
+    main_containers,
+)
 from anvilmq_operator import conditions
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
@@ -22,10 +29,16 @@ class _Verdict(msgspec.Struct, frozen=True):
 
 def is_current(attempt: AttemptId, job: types_pb2.Job) -> bool:
     """Return whether the attempt is running, or will be adopted when the job is next delivered."""
-    if job.finished_at_ms or job.cancel_requested or job.starts_before_retry != attempt.starts_before_retry:
+    if (
+        job.finished_at_ms
+        or job.cancel_requested
+        or job.starts_before_retry != attempt.starts_before_retry
+    ):
         return False
     # A release or a stall gives the attempt back, so its number is counted again by the next claim.
-    return attempt.number == (job.attempt if job.state == types_pb2.JOB_STATE_ACTIVE else job.attempt + 1)
+    return attempt.number == (
+        job.attempt if job.state == types_pb2.JOB_STATE_ACTIVE else job.attempt + 1
+    )
 
 
 def ending(job: Live) -> Live | None:
@@ -34,7 +47,9 @@ def ending(job: Live) -> Live | None:
     # Before version 1.31, Kubernetes added these conditions while pods were still terminating.
     if status.get("terminating"):
         return None
-    finished = (item for item in status.get("conditions", ()) if item["type"] in ("Complete", "Failed"))
+    finished = (
+        item for item in status.get("conditions", ()) if item["type"] in ("Complete", "Failed")
+    )
     return next((item for item in finished if item["status"] == "True"), None)
 
 
@@ -55,13 +70,20 @@ def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
 
 def exceeded_deadline(job: Live) -> bool:
     """Return whether Kubernetes is stopping the Job, or has stopped it, because of its deadline."""
-    return any(item.get("reason") == "DeadlineExceeded" for item in (job.get("status") or {}).get("conditions", ()))
+    return any(
+        item.get("reason") == "DeadlineExceeded"
+        for item in (job.get("status") or {}).get("conditions", ())
+    )
 
 
 def may_be_running(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
     """Return whether to wait for a pod. One that outlives its deletion deadline by the timeout has lost its node."""
     deadline_ms = conditions.parse_ms(pod["metadata"].get("deletionTimestamp"))
-    is_lost = bool(lost_timeout_s and deadline_ms is not None and now_ms >= deadline_ms + lost_timeout_s * 1_000)
+    is_lost = bool(
+        lost_timeout_s
+        and deadline_ms is not None
+        and now_ms >= deadline_ms + lost_timeout_s * 1_000
+    )
     return not (is_finished(pod) or is_lost)
 
 
@@ -77,10 +99,14 @@ def running_problem(pod: Live, first: str = "") -> tuple[str, str] | None:
         exited_with_error = bool(state.get("terminated", {}).get("exitCode"))
         if running and exited_with_error:
             ended = pods.describe_exit(state["terminated"])
-            return "ContainerFailed", f"container {container} of pod {name} {ended}, but {running[0]} is still running"
+            return (
+                "ContainerFailed",
+                f"container {container} of pod {name} {ended}, but {running[0]} is still running",
+            )
     if cause := pods.unreachable_cause(pod):
         return "NodeNotReady", cause
-    # The loop above found no failed container, so a first container that has terminated has succeeded.
+    # The loop above found no failed container, so a first container that has terminated has
+    # succeeded.
     if running and "terminated" in states.get(first, {}):
         return "SidecarRunning", (
             f"container {first} of pod {name} has succeeded, but {running[0]} is still running; "
@@ -93,8 +119,8 @@ def running_problem(pod: Live, first: str = "") -> tuple[str, str] | None:
 def has_started(pod: Live) -> bool:
     """Return whether the pod has no container left to start.
 
-    The kubelet keeps a pod's previous phase until it has shut the pod down. A pod that exits quickly is therefore
-    still Pending for a while, and only its containers show that it has run.
+    The kubelet keeps a pod's previous phase until it has shut the pod down. A pod that exits
+    quickly is therefore still Pending for a while, and only its containers show that it has run.
     """
     if pods.phase(pod) != "Pending":
         return True
@@ -111,27 +137,47 @@ def is_starting(pod: Live) -> bool:
     A running init container does not count as waiting, because it is doing the user's own work.
     """
     init_names = init_containers(pod, sidecars=False)
-    return not has_started(pod) and not any("running" in container_state(pod, name) for name in init_names)
+    return not has_started(pod) and not any(
+        "running" in container_state(pod, name) for name in init_names
+    )
 
 
 def start_problem(pod: Live) -> str:
     """Return the reason that the pod's status gives for not starting, or an empty string."""
-    for name in (*(item["name"] for item in pod["spec"].get("initContainers", ())), *main_containers(pod)):
+    for name in (
+        *(item["name"] for item in pod["spec"].get("initContainers", ())),
+        *main_containers(pod),
+    ):
         waiting = container_state(pod, name).get("waiting") or {}
         if waiting.get("reason", "PodInitializing") not in ("ContainerCreating", "PodInitializing"):
-            return ": ".join(filter(None, (f"container {name}", waiting["reason"], waiting.get("message"))))
-    # A native sidecar is restarted instead of failing the pod, and is not always in a waiting state between crashes.
+            return ": ".join(
+                filter(None, (f"container {name}", waiting["reason"], waiting.get("message")))
+            )
+    # A native sidecar is restarted instead of failing the pod, and is not always in a waiting state
+    # between crashes.
     for status in (pod.get("status") or {}).get("initContainerStatuses", ()):
-        ended = (status.get("state") or {}).get("terminated") or (status.get("lastState") or {}).get("terminated")
-        if ended and not status.get("started") and status["name"] in init_containers(pod, sidecars=True):
+        ended = (status.get("state") or {}).get("terminated") or (
+            status.get("lastState") or {}
+        ).get("terminated")
+        if (
+            ended
+            and not status.get("started")
+            and status["name"] in init_containers(pod, sidecars=True)
+        ):
             return f"sidecar {status['name']} {pods.describe_exit(ended)}"
     return "" if pod["spec"].get("nodeName") else pods.waiting_reason(pod)
 
 
 def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
     """Return whether the Job is certain to complete. Kubernetes takes about a second longer to say so."""
-    marks = (item for item in (pod.get("status") or {}).get("conditions", ()) if item["type"] == "DisruptionTarget")
-    started_ms = conditions.parse_ms((job.get("status") or {}).get("startTime", job["metadata"]["creationTimestamp"]))
+    marks = (
+        item
+        for item in (pod.get("status") or {}).get("conditions", ())
+        if item["type"] == "DisruptionTarget"
+    )
+    started_ms = conditions.parse_ms(
+        (job.get("status") or {}).get("startTime", job["metadata"]["creationTimestamp"])
+    )
     limit_s = job["spec"].get("activeDeadlineSeconds")
     is_late = limit_s and now_ms >= (started_ms or 0) + limit_s * 1_000
     # A pod that is being stopped can also exit with 0.
@@ -169,9 +215,9 @@ def recorded_verdict(job: Live) -> HandlerFailed | None:
 def is_failure_due(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the pod failure that is saved on the Job should be reported now.
 
-    Normally, it is reported once Kubernetes has marked the Job as finished. But if a pod fails just as its Job is
-    suspended, Kubernetes overlooks the failure and starts another pod. So it is also reported as soon as the failed
-    pod is being deleted, or is no longer the Job's only pod.
+    Normally, it is reported once Kubernetes has marked the Job as finished. But if a pod fails just
+    as its Job is suspended, Kubernetes overlooks the failure and starts another pod. So it is also
+    reported as soon as the failed pod is being deleted, or is no longer the Job's only pod.
     """
     if recorded_failure(job) is None:
         return False
@@ -205,7 +251,10 @@ def disruption(job: Live, job_pods: Sequence[Live]) -> str:
     pod = job_pods[-1]
     metadata = pod["metadata"]
     marks = (pod.get("status") or {}).get("conditions", ())
-    mark = next((item for item in marks if item["type"] == "DisruptionTarget" and item["status"] == "True"), None)
+    mark = next(
+        (item for item in marks if item["type"] == "DisruptionTarget" and item["status"] == "True"),
+        None,
+    )
     # Kubernetes can mark a pod and then decide not to evict it.
     was_evicted = mark is not None and is_finished(pod)
     if not pods.is_deleting(pod) and not was_evicted:
@@ -224,10 +273,20 @@ def _finished_before_disruption(pod: Live, disruption_target: Live | None) -> bo
     grace period before `deletionTimestamp`.
     """
     metadata = pod["metadata"]
-    began_ms = conditions.parse_ms(disruption_target.get("lastTransitionTime")) if disruption_target else None
-    if began_ms is None and (deadline_ms := conditions.parse_ms(metadata.get("deletionTimestamp"))) is not None:
+    began_ms = (
+        conditions.parse_ms(disruption_target.get("lastTransitionTime"))
+        if disruption_target
+        else None
+    )
+    if (
+        began_ms is None
+        and (deadline_ms := conditions.parse_ms(metadata.get("deletionTimestamp"))) is not None
+    ):
         began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
-    ends = [container_state(pod, name).get("terminated", {}).get("finishedAt") for name in main_containers(pod)]
+    ends = [
+        container_state(pod, name).get("terminated", {}).get("finishedAt")
+        for name in main_containers(pod)
+    ]
     if not began_ms:
         return False
     return all(end and (conditions.parse_ms(end) or 0) < began_ms for end in ends)

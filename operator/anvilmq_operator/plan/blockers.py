@@ -12,7 +12,9 @@ from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import flow_service_pb2
 from anvilmq_proto.v1 import types_pb2 as types
 
-RESTORE_HELD: Final = "the broker is on hold after a restore, so no jobs start; run `kubectl anvilmq admin resume`"
+RESTORE_HELD: Final = (
+    "the broker is on hold after a restore, so no jobs start; run `kubectl anvilmq admin resume`"
+)
 _QUEUED: Final = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED)
 _UNSUCCESSFUL: Final = (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED)
 
@@ -26,7 +28,9 @@ def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
         has_failed_child = any(child.job.state in _UNSUCCESSFUL for child in node.children)
         if job.state == types.JOB_STATE_ACTIVE:
             active.setdefault((job.queue, job.name), job.job_id)
-        elif job.state in _QUEUED or (job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child):
+        elif job.state in _QUEUED or (
+            job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child
+        ):
             jobs.setdefault((job.queue, job.name), job.job_id)
     return [*jobs.values(), *active.values()]
 
@@ -49,14 +53,19 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
     if wait.reason == types.WAIT_REASON_QUEUE_PAUSED:
         return Verdict(Reason.RUN_BLOCKED, f"queue {job.queue} is paused; resume it")
     if wait.reason == types.WAIT_REASON_GROUP_PAUSED:
-        return Verdict(Reason.RUN_BLOCKED, f"group {job.group_id} of queue {job.queue} is paused or halted; resume it")
-    if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
-        message = (
-            f"job {job.name} waits for child {wait.holder_job_id}, which did not succeed; retry or remove the child"
+        return Verdict(
+            Reason.RUN_BLOCKED,
+            f"group {job.group_id} of queue {job.queue} is paused or halted; resume it",
         )
+    if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
+        message = f"job {job.name} waits for child {wait.holder_job_id}, which did not succeed; retry or remove the child"
         return Verdict(Reason.RUN_BLOCKED, message)
     last = job.attempts[-1] if job.attempts else types.Attempt()
-    if job.state in _QUEUED and last.outcome == types.ATTEMPT_OUTCOME_RELEASED and _lacked_handler(last.error):
+    if (
+        job.state in _QUEUED
+        and last.outcome == types.ATTEMPT_OUTCOME_RELEASED
+        and _lacked_handler(last.error)
+    ):
         message = f"a worker of queue {job.queue} has no handler for job {job.name}; add one or correct the job name"
         return Verdict(Reason.NO_HANDLER, message)
     return None
@@ -64,18 +73,25 @@ def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
 
 def reported(blocked: types.Blocked) -> Verdict:
     """Describe a running job that its worker reports as blocked."""
-    return Verdict(Reason.RUN_BLOCKED, f"{job_reasons.describe_blocked(blocked)} (job {blocked.job_id})")
+    return Verdict(
+        Reason.RUN_BLOCKED, f"{job_reasons.describe_blocked(blocked)} (job {blocked.job_id})"
+    )
 
 
 def no_runner(cause: str) -> Verdict:
     """Describe a waiting job whose handler belongs to the operator's own pool."""
     detail = f": {cause}" if cause else ""
-    return Verdict(Reason.NO_WORKER, f"the runner is not ready (kubectl describe workerpool {MANAGED_POOL}){detail}")
+    return Verdict(
+        Reason.NO_WORKER,
+        f"the runner is not ready (kubectl describe workerpool {MANAGED_POOL}){detail}",
+    )
 
 
 def no_worker(queue: str) -> Verdict:
     """Describe a queue that has a ready job but no worker."""
-    return Verdict(Reason.NO_WORKER, f"no worker serves queue {queue}; start one or correct the queue name")
+    return Verdict(
+        Reason.NO_WORKER, f"no worker serves queue {queue}; start one or correct the queue name"
+    )
 
 
 def _lacked_handler(error: types.JobError) -> bool:

@@ -33,8 +33,17 @@ REFS: Final[tuple[Ref, ...]] = (
 )
 """The objects of a Broker on a volume."""
 MIGRATION_POD: Final = ("Pod", n.MIGRATION)
-POSTGRES_REFS: Final = (("Secret", n.LINK), ("PodDisruptionBudget", n.NAME), ("Deployment", n.NAME), MIGRATION_POD)
-DASHBOARD_REFS: Final = (("Deployment", n.DASHBOARD), ("Service", n.DASHBOARD), ("NetworkPolicy", n.DASHBOARD))
+POSTGRES_REFS: Final = (
+    ("Secret", n.LINK),
+    ("PodDisruptionBudget", n.NAME),
+    ("Deployment", n.NAME),
+    MIGRATION_POD,
+)
+DASHBOARD_REFS: Final = (
+    ("Deployment", n.DASHBOARD),
+    ("Service", n.DASHBOARD),
+    ("NetworkPolicy", n.DASHBOARD),
+)
 MIN_EXPANSION_BACKOFF_MS: Final = 300_000
 MAX_EXPANSION_BACKOFF_MS: Final = 3_600_000
 """Bounds of the exponential backoff for a rejected volume expansion."""
@@ -90,8 +99,15 @@ class Observed(msgspec.Struct, frozen=True):
     def is_rolled_out(self) -> bool:
         """Whether the broker serves, every replica is ready and up to date, and no terminating pod is still ready."""
         # A Deployment does not count a pod that is terminating, which may still be the leader.
-        has_leftover = any(pods.is_deleting(pod) and pods.pod_is_ready(pod) for pod in self.replicas)
-        return self.workload is not None and self.serves and rollout.is_complete(self.workload) and not has_leftover
+        has_leftover = any(
+            pods.is_deleting(pod) and pods.pod_is_ready(pod) for pod in self.replicas
+        )
+        return (
+            self.workload is not None
+            and self.serves
+            and rollout.is_complete(self.workload)
+            and not has_leftover
+        )
 
 
 class Apply(msgspec.Struct, frozen=True):
@@ -133,7 +149,8 @@ Action = Apply | Delete | PatchClaim | Unlabel
 class Blocked(msgspec.Struct, frozen=True):
     """An existing object blocks reconciliation.
 
-    `conflict` is true if the operator does not manage that object, and false if it is about to be deleted.
+    `conflict` is true if the operator does not manage that object, and false if it is about to be
+    deleted.
     """
 
     message: str
@@ -143,7 +160,8 @@ class Blocked(msgspec.Struct, frozen=True):
 class ExpansionBackoff(msgspec.Struct, frozen=True):
     """Backoff state for a rejected volume expansion. `retry_at_ms` uses the monotonic clock.
 
-    The operator does not watch storage classes, so it has to retry to discover that expansion has been enabled.
+    The operator does not watch storage classes, so it has to retry to discover that expansion has
+    been enabled.
     """
 
     uid: str
@@ -160,7 +178,9 @@ class ExpansionBackoff(msgspec.Struct, frozen=True):
         return (self.uid, self.generation) == (broker.uid, broker.generation)
 
     @classmethod
-    def again(cls, broker: model.Resource, before: ExpansionBackoff | None, now_ms: float) -> ExpansionBackoff:
+    def again(
+        cls, broker: model.Resource, before: ExpansionBackoff | None, now_ms: float
+    ) -> ExpansionBackoff:
         """Record another rejection and compute the next retry time."""
         tries = before.tries + 1 if before is not None and before.applies_to(broker) else 1
         pause_ms = min(MAX_EXPANSION_BACKOFF_MS, MIN_EXPANSION_BACKOFF_MS * 2 ** (tries - 1))
@@ -176,7 +196,9 @@ def blocked(observed: Observed) -> Blocked | None:
     """Check whether an existing object occupies a name that the Broker needs."""
     for (kind, name), live in observed.objects.items():
         if not is_managed(live):
-            return Blocked(f"{kind} {name} is not managed by the operator; rename or remove it", conflict=True)
+            return Blocked(
+                f"{kind} {name} is not managed by the operator; rename or remove it", conflict=True
+            )
     for (kind, name), live in observed.objects.items():
         is_in_the_way = pods.is_deleting(live) and (kind, name) != MIGRATION_POD
         if is_in_the_way or _belongs_to_previous_broker(live, observed.broker.uid):
@@ -187,12 +209,18 @@ def blocked(observed: Observed) -> Blocked | None:
         and "deletionTimestamp" in claim["metadata"]
         and not observed.workload
     ):
-        return Blocked(f"waiting for the unbound volume claim {n.CLAIM} to be deleted", conflict=False)
+        return Blocked(
+            f"waiting for the unbound volume claim {n.CLAIM} to be deleted", conflict=False
+        )
     return None
 
 
 def on_volume(
-    observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, *, expansion_rejected: bool = False
+    observed: Observed,
+    broker: EffectiveBroker,
+    tokens: t.Tokens,
+    *,
+    expansion_rejected: bool = False,
 ) -> list[Action]:
     """Return the ordered actions for a Broker that runs on a volume.
 
@@ -213,7 +241,9 @@ def on_volume(
     return actions + apply_changed(extras, observed)
 
 
-def on_postgres(observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, link: Mapping[str, str]) -> list[Action]:
+def on_postgres(
+    observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, link: Mapping[str, str]
+) -> list[Action]:
     """Return the ordered actions for a Broker that runs on PostgreSQL. `link` holds the replicas' certificates."""
     generation = rollout.image_generation(observed.deployment, broker.image)
     desired = [
@@ -221,14 +251,19 @@ def on_postgres(observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, l
         *deployment.objects(observed.names, broker, link, generation),
         *dashboard.objects(observed.names, broker, observed.ca),
     ]
-    # A volume that remains after a migration still follows the deletion policy, but is not expanded.
+    # A volume that remains after a migration still follows the deletion policy, but is not
+    # expanded.
     retained = update_claim(observed, broker, volume_of(observed, broker, expansion_rejected=True))
     return [*_delete_unused(desired, observed), *apply_changed(desired, observed), *retained]
 
 
 def apply_changed(manifests: list[Manifest], observed: Observed) -> list[Action]:
     """Apply the manifests that are missing or differ from their live objects."""
-    return [Apply(_guarded(manifest, observed)) for manifest in manifests if _changed(manifest, observed)]
+    return [
+        Apply(_guarded(manifest, observed))
+        for manifest in manifests
+        if _changed(manifest, observed)
+    ]
 
 
 def _guarded(manifest: Manifest, observed: Observed) -> Manifest:
@@ -236,17 +271,25 @@ def _guarded(manifest: Manifest, observed: Observed) -> Manifest:
     live = observed.objects.get(("Secret", n.ADMIN))
     if live is None or manifest["metadata"]["name"] != n.ADMIN:
         return manifest
-    return manifest | {"metadata": manifest["metadata"] | {"resourceVersion": live["metadata"]["resourceVersion"]}}
+    return manifest | {
+        "metadata": manifest["metadata"] | {"resourceVersion": live["metadata"]["resourceVersion"]}
+    }
 
 
 def is_unbound(claim: Manifest) -> bool:
     """Return whether the claim has never had a volume."""
-    return (claim.get("status") or {}).get("phase") == "Pending" and not claim["spec"].get("volumeName")
+    return (claim.get("status") or {}).get("phase") == "Pending" and not claim["spec"].get(
+        "volumeName"
+    )
 
 
 def is_empty(claim: Manifest) -> bool:
     """Return whether the claim holds no data, and is not about to get any from a snapshot or an existing volume."""
-    return is_unbound(claim) and not claim["spec"].keys() & {"dataSource", "dataSourceRef", "selector"}
+    return is_unbound(claim) and not claim["spec"].keys() & {
+        "dataSource",
+        "dataSourceRef",
+        "selector",
+    }
 
 
 def replace_unbound_claim(observed: Observed, broker: EffectiveBroker) -> list[Action]:
@@ -254,22 +297,36 @@ def replace_unbound_claim(observed: Observed, broker: EffectiveBroker) -> list[A
     claim, template = observed.claim, _live_template(observed)
     if claim is None or not is_empty(claim) or not is_managed(claim):
         return []
-    # The API server fills in the default class on the claim, so only the template shows whether a class was named.
+    # The API server fills in the default class on the claim, so only the template shows whether a
+    # class was named.
     named_in = claim if broker.storage_class_name else template
     storage_class = named_in["spec"].get("storageClassName") if named_in else None
-    if storage_class == broker.storage_class_name and broker.access_mode in claim["spec"]["accessModes"]:
+    if (
+        storage_class == broker.storage_class_name
+        and broker.access_mode in claim["spec"]["accessModes"]
+    ):
         return []
     targets = (("StatefulSet", observed.stateful_set), ("PersistentVolumeClaim", claim))
-    return [Delete(kind, live["metadata"]["name"], live["metadata"]["uid"]) for kind, live in targets if live]
+    return [
+        Delete(kind, live["metadata"]["name"], live["metadata"]["uid"])
+        for kind, live in targets
+        if live
+    ]
 
 
-def volume_of(observed: Observed, broker: EffectiveBroker, *, expansion_rejected: bool = False) -> Volume:
+def volume_of(
+    observed: Observed, broker: EffectiveBroker, *, expansion_rejected: bool = False
+) -> Volume:
     """Compute the claim template. An existing claim keeps its class and access mode, and never shrinks."""
     live = _live_template(observed)
     size = broker.size
     if observed.claim is not None:
         current_size = requested(observed.claim)
-        size = current_size if expansion_rejected or drift.quantity(current_size) >= drift.quantity(size) else size
+        size = (
+            current_size
+            if expansion_rejected or drift.quantity(current_size) >= drift.quantity(size)
+            else size
+        )
     # A claim template is immutable, so it keeps the labels that it was created with.
     labels = live["metadata"].get("labels", {}) if live else broker.spec.common_labels
     if live is not None:
@@ -288,9 +345,7 @@ def mismatch(observed: Observed, broker: EffectiveBroker) -> str:
     storage, claim = broker.spec.storage, observed.claim["spec"]
     has_class, has_modes = claim.get("storageClassName", ""), claim.get("accessModes") or []
     if storage.storage_class_name is not None and storage.storage_class_name != has_class:
-        return (
-            f"spec.storage.storageClassName is {storage.storage_class_name}, but the volume has {has_class or 'none'}"
-        )
+        return f"spec.storage.storageClassName is {storage.storage_class_name}, but the volume has {has_class or 'none'}"
     if storage.access_mode is not None and storage.access_mode not in has_modes:
         return f"spec.storage.accessMode is {storage.access_mode}, but the volume has {', '.join(has_modes)}"
     return ""
@@ -301,7 +356,9 @@ def is_resizing(observed: Observed) -> bool:
     if observed.claim is None:
         return False
     current_size = capacity(observed.claim)
-    return current_size is not None and drift.quantity(current_size) < drift.quantity(requested(observed.claim))
+    return current_size is not None and drift.quantity(current_size) < drift.quantity(
+        requested(observed.claim)
+    )
 
 
 def requested(claim: Manifest) -> str:
@@ -340,7 +397,9 @@ def _changed(manifest: Manifest, observed: Observed) -> bool:
 def _delete_unused(desired: list[Manifest], observed: Observed) -> list[Action]:
     names = {(item["kind"], item["metadata"]["name"]) for item in desired}
     return [
-        Delete.of(live) for ref, live in observed.objects.items() if ref not in names and not pods.is_deleting(live)
+        Delete.of(live)
+        for ref, live in observed.objects.items()
+        if ref not in names and not pods.is_deleting(live)
     ]
 
 
@@ -358,12 +417,21 @@ def update_claim(observed: Observed, broker: EffectiveBroker, volume: Volume) ->
     kept = [item for item in owners if item.get("kind") != model.BROKER]
     if broker.spec.storage.deletion_policy == "Delete":
         kept = [*kept, _volume_owner(observed.names)]
-    return [] if _uids(kept) == _uids(owners) else [PatchClaim({"metadata": {**version, "ownerReferences": kept}})]
+    return (
+        []
+        if _uids(kept) == _uids(owners)
+        else [PatchClaim({"metadata": {**version, "ownerReferences": kept}})]
+    )
 
 
 def _volume_owner(names: n.Names) -> Manifest:
-    # The reference is only for garbage collection. The StatefulSet remains responsible for the claim.
-    return {key: value for key, value in names.owner().items() if key not in ("controller", "blockOwnerDeletion")}
+    # The reference is only for garbage collection. The StatefulSet remains responsible for the
+    # claim.
+    return {
+        key: value
+        for key, value in names.owner().items()
+        if key not in ("controller", "blockOwnerDeletion")
+    }
 
 
 def _uids(owners: list[Manifest]) -> set[str]:
@@ -376,9 +444,11 @@ def _stateful_set(manifest: Manifest, observed: Observed) -> list[Action]:
         return [Apply(manifest)]
     desired = manifest["spec"]["volumeClaimTemplates"][0]
     if drift.quantity(requested(template)) != drift.quantity(requested(desired)):
-        # Claim templates are immutable, so recreate the StatefulSet. The new one adopts the running pod.
+        # Claim templates are immutable, so recreate the StatefulSet. The new one adopts the running
+        # pod.
         return [Delete("StatefulSet", n.NAME, live["metadata"]["uid"], orphan=True)]
-    # Keep the size as it is written in the live object. The API server would reject an equal size in other units.
+    # Keep the size as it is written in the live object. The API server would reject an equal size
+    # in other units.
     desired["spec"]["resources"]["requests"]["storage"] = requested(template)
     return [Apply(manifest)] if drift.differs(manifest, live) else []
 

@@ -22,7 +22,15 @@ DEADLINE_MS: Final = 600_000
 PROVISIONING_MS: Final = 30_000
 """A new Broker reports Provisioning for this long before it reports PodNotReady."""
 _MAX_ERROR_LENGTH: Final = 2_048
-_OPTIONAL_FIELDS: Final = ("storage", "readyReplicas", "leader", "epoch", "migration", "dashboard", "lostNode")
+_OPTIONAL_FIELDS: Final = (
+    "storage",
+    "readyReplicas",
+    "leader",
+    "epoch",
+    "migration",
+    "dashboard",
+    "lostNode",
+)
 """Status fields that are removed when they no longer apply."""
 
 
@@ -54,11 +62,17 @@ class Outcome(msgspec.Struct, frozen=True):
     awaited: str = ""
 
 
-def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> dict[str, Any]:
+def status(
+    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int
+) -> dict[str, Any]:
     """Build the status of a reconciled Broker, by updating its previous status."""
     ready = _ready(observed, broker, outcome, now_ms)
     desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
-    desired.append(conditions.suspended(Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE))
+    desired.append(
+        conditions.suspended(
+            Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE
+        )
+    )
     desired.append(_reachable(outcome))
     if outcome.up_to_date is not None:
         desired.append(outcome.up_to_date)
@@ -67,17 +81,21 @@ def status(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
         desired.append(database.condition(observed, outcome.reports))
     result = view.with_conditions(observed.broker, tuple(desired), now_ms)
     if not on_postgres:
-        result["conditions"] = [item for item in result["conditions"] if item["type"] != Condition.DATABASE_AVAILABLE]
+        result["conditions"] = [
+            item for item in result["conditions"] if item["type"] != Condition.DATABASE_AVAILABLE
+        ]
     # Drop the previous values of the optional fields. Those that still apply are set again below.
     for name in _OPTIONAL_FIELDS:
         result.pop(name, None)
     if node := _node_holding_volume(observed, now_ms):
         result["lostNode"] = node
-    # A restore from a backup can put the broker on hold, which pauses its work until a user releases it.
+    # A restore from a backup can put the broker on hold, which pauses its work until a user
+    # releases it.
     if outcome.restore_held_at_ms:
         result["restoreHoldTime"] = conditions.rfc3339(outcome.restore_held_at_ms)
     elif outcome.version:
-        # The broker has responded, and reports no hold. Without a response, the previous value stays.
+        # The broker has responded, and reports no hold. Without a response, the previous value
+        # stays.
         result.pop("restoreHoldTime", None)
     previous_backup = result.pop("backup", None)
     # If the state of backups was not fetched this time, keep the last known one.
@@ -129,21 +147,30 @@ def with_reason(status: dict[str, Any]) -> dict[str, Any]:
 
 def _is_suspended(observed: plan.Observed, broker: EffectiveBroker) -> bool:
     """Return whether `spec.suspend` has reached the workload. A denied write can leave the broker running."""
-    return broker.spec.suspend and not (observed.workload and observed.workload["spec"].get("replicas"))
+    return broker.spec.suspend and not (
+        observed.workload and observed.workload["spec"].get("replicas")
+    )
 
 
 def _reachable(outcome: Outcome) -> DesiredCondition:
     if outcome.connection_error:
-        return DesiredCondition(Condition.REACHABLE, Status.FALSE, Reason.UNREACHABLE, outcome.connection_error)
+        return DesiredCondition(
+            Condition.REACHABLE, Status.FALSE, Reason.UNREACHABLE, outcome.connection_error
+        )
     if outcome.version:
         return DesiredCondition(Condition.REACHABLE, Status.TRUE, Reason.RESPONDING)
     return DesiredCondition(Condition.REACHABLE, Status.UNKNOWN, Reason.NOT_SERVING)
 
 
-def _ready(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int) -> DesiredCondition:
+def _ready(
+    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int
+) -> DesiredCondition:
     if _is_suspended(observed, broker):
         return DesiredCondition(
-            Condition.READY, Status.FALSE, Reason.SUSPENDED, "spec.suspend is true; the data is kept"
+            Condition.READY,
+            Status.FALSE,
+            Reason.SUSPENDED,
+            "spec.suspend is true; the data is kept",
         )
     known = outcome.version or observed.broker.status.get("version")
     if observed.serves and known:
@@ -153,12 +180,18 @@ def _ready(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
             Reason.AVAILABLE,
             blockers.RESTORE_HELD
             if outcome.restore_held_at_ms
-            else outcome.connection_error or _shrink_warning(observed, broker) or _placement_warning(observed),
+            else outcome.connection_error
+            or _shrink_warning(observed, broker)
+            or _placement_warning(observed),
         )
     if node := _node_holding_volume(observed, now_ms):
-        return DesiredCondition(Condition.READY, Status.FALSE, Reason.NODE_NOT_READY, view.lost_node_remedy(node))
+        return DesiredCondition(
+            Condition.READY, Status.FALSE, Reason.NODE_NOT_READY, view.lost_node_remedy(node)
+        )
     if outcome.stalled is not None:
-        return DesiredCondition(Condition.READY, Status.FALSE, outcome.stalled.reason, outcome.stalled.message)
+        return DesiredCondition(
+            Condition.READY, Status.FALSE, outcome.stalled.reason, outcome.stalled.message
+        )
     if state := migration.progress(observed, broker):
         return DesiredCondition(Condition.READY, Status.FALSE, Reason.MIGRATING, state.message)
     if _is_new(observed, outcome, now_ms):
@@ -166,13 +199,17 @@ def _ready(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, n
             Condition.READY,
             Status.FALSE,
             Reason.PROVISIONING,
-            outcome.connection_error or _unready_message(observed, broker, outcome) or "the pod is starting",
+            outcome.connection_error
+            or _unready_message(observed, broker, outcome)
+            or "the pod is starting",
         )
     return DesiredCondition(
         Condition.READY,
         Status.FALSE,
         Reason.POD_NOT_READY,
-        outcome.connection_error or _unready_message(observed, broker, outcome) or "the pod is not ready",
+        outcome.connection_error
+        or _unready_message(observed, broker, outcome)
+        or "the pod is not ready",
     )
 
 
@@ -183,14 +220,22 @@ def _node_holding_volume(observed: plan.Observed, now_ms: int) -> str:
 
 def _placement_warning(observed: plan.Observed) -> str:
     """Report replicas that share a node, as they can after a drain. Kubernetes never moves them apart again."""
-    nodes = [pod.get("spec", {}).get("nodeName") for pod in observed.replicas if not pods.is_deleting(pod)]
+    nodes = [
+        pod.get("spec", {}).get("nodeName")
+        for pod in observed.replicas
+        if not pods.is_deleting(pod)
+    ]
     if len(nodes) < 2 or len(set(nodes)) > 1 or not nodes[0]:
         return ""
     return f"all replicas are on node {nodes[0]}; to spread them, run kubectl rollout restart deployment/{n.NAME}"
 
 
 def _is_new(observed: plan.Observed, outcome: Outcome, now_ms: int) -> bool:
-    return observed.workload is None or outcome.acted or now_ms - _created_ms(observed) < PROVISIONING_MS
+    return (
+        observed.workload is None
+        or outcome.acted
+        or now_ms - _created_ms(observed) < PROVISIONING_MS
+    )
 
 
 def _created_ms(observed: plan.Observed) -> int:
@@ -207,17 +252,23 @@ def _unready_message(observed: plan.Observed, broker: EffectiveBroker, outcome: 
         if cause := pods.unreachable_cause(observed.pod):
             return cause
         problem = database.problem(observed, outcome.reports)
-        return problem.message if problem else message or pods.waiting_reason(observed.pod) or observed.warning
+        return (
+            problem.message
+            if problem
+            else message or pods.waiting_reason(observed.pod) or observed.warning
+        )
     if message:
         return message
     if observed.serves:
         return "the broker has not responded to the operator yet"
     if observed.warning:
         return observed.warning
-    if observed.claim and plan.is_unbound(observed.claim) and not observed.claim["spec"].get("storageClassName"):
-        return (
-            "the cluster has no default StorageClass; set spec.storage.storageClassName or mark a class as the default"
-        )
+    if (
+        observed.claim
+        and plan.is_unbound(observed.claim)
+        and not observed.claim["spec"].get("storageClassName")
+    ):
+        return "the cluster has no default StorageClass; set spec.storage.storageClassName or mark a class as the default"
     if observed.pod is not None:
         return pods.waiting_reason(observed.pod)
     if observed.stateful_set is None:
@@ -231,27 +282,37 @@ def _shrink_warning(observed: plan.Observed, broker: EffectiveBroker) -> str:
         return ""
     current_size = plan.requested(observed.claim)
     if drift.quantity(broker.spec.storage.size) < drift.quantity(current_size):
-        return (
-            f"spec.storage.size is {broker.spec.storage.size}, but the volume has {current_size}; volumes do not shrink"
-        )
+        return f"spec.storage.size is {broker.spec.storage.size}, but the volume has {current_size}; volumes do not shrink"
     return ""
 
 
 def _progress(
-    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, ready: DesiredCondition, now_ms: int
+    observed: plan.Observed,
+    broker: EffectiveBroker,
+    outcome: Outcome,
+    ready: DesiredCondition,
+    now_ms: int,
 ) -> tuple[DesiredCondition, DesiredCondition]:
     """Build the Reconciling and Stalled conditions, which are never both True."""
     if outcome.stalled is not None:
-        message = DesiredCondition(Condition.STALLED, Status.TRUE, outcome.stalled.reason, outcome.stalled.message)
+        message = DesiredCondition(
+            Condition.STALLED, Status.TRUE, outcome.stalled.reason, outcome.stalled.message
+        )
         return conditions.reconciling(active=False, reason=Reason.DONE), message
     progress = _reconciling(observed, broker, outcome, ready, now_ms)
     if progress.reason is Reason.DEADLINE_EXCEEDED:
-        return progress, DesiredCondition(Condition.STALLED, Status.TRUE, progress.reason, progress.message)
+        return progress, DesiredCondition(
+            Condition.STALLED, Status.TRUE, progress.reason, progress.message
+        )
     return progress, conditions.not_stalled()
 
 
 def _reconciling(
-    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, ready: DesiredCondition, now_ms: int
+    observed: plan.Observed,
+    broker: EffectiveBroker,
+    outcome: Outcome,
+    ready: DesiredCondition,
+    now_ms: int,
 ) -> DesiredCondition:
     """Build the Reconciling condition from the first thing that is still in progress, or report that all is done.
 
@@ -262,22 +323,33 @@ def _reconciling(
     if ready.status is Status.FALSE and not broker.spec.suspend:
         return _until_deadline(observed, Condition.READY, Reason.PROGRESSING, ready.message, now_ms)
     if outcome.connection_error:
-        return _until_deadline(observed, Condition.REACHABLE, Reason.RETRYING, outcome.connection_error, now_ms)
+        return _until_deadline(
+            observed, Condition.REACHABLE, Reason.RETRYING, outcome.connection_error, now_ms
+        )
     if observed.deployment:
         update = rollout.progress(observed.deployment, _unready_message(observed, broker, outcome))
         if update:
             return update
     runs_on_volume = not observed.deployment
     if plan.is_resizing(observed) and runs_on_volume:
-        return conditions.reconciling(active=True, reason=Reason.RESIZING, message="the volume is being expanded")
-    # If this reconciliation has acted (changed an object), `observed` does not show the resulting rollout yet.
+        return conditions.reconciling(
+            active=True, reason=Reason.RESIZING, message="the volume is being expanded"
+        )
+    # If this reconciliation has acted (changed an object), `observed` does not show the resulting
+    # rollout yet.
     if outcome.acted or (runs_on_volume and not pods.is_settled(observed.stateful_set)):
-        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message="a rollout is in progress")
+        return conditions.reconciling(
+            active=True, reason=Reason.PROGRESSING, message="a rollout is in progress"
+        )
     if why_edit_waits := outcome.awaited:
-        return conditions.reconciling(active=True, reason=Reason.PROGRESSING, message=why_edit_waits)
+        return conditions.reconciling(
+            active=True, reason=Reason.PROGRESSING, message=why_edit_waits
+        )
     if outcome.rotating:
         return conditions.reconciling(
-            active=True, reason=Reason.PROGRESSING, message="the broker has not read the new token yet"
+            active=True,
+            reason=Reason.PROGRESSING,
+            message="the broker has not read the new token yet",
         )
     dashboard = observed.objects.get(("Deployment", n.DASHBOARD))
     if dashboard and (update := rollout.progress(dashboard, rollout.creation_error(dashboard))):
@@ -295,7 +367,8 @@ def _until_deadline(
         Reason.DEADLINE_EXCEEDED,
         observed.broker.generation,
     )
-    # The deadline starts again after a suspension, a migration, or an edit that may fix an overdue Broker.
+    # The deadline starts again after a suspension, a migration, or an edit that may fix an overdue
+    # Broker.
     starts = (
         _since(status, awaited, Status.FALSE, now_ms),
         0 if is_overdue else _since(status, Condition.RECONCILING, Status.TRUE, now_ms),
@@ -303,7 +376,9 @@ def _until_deadline(
         _created_ms(observed),
     )
     if now_ms - max(starts) > DEADLINE_MS:
-        return conditions.reconciling(active=False, reason=Reason.DEADLINE_EXCEEDED, message=message)
+        return conditions.reconciling(
+            active=False, reason=Reason.DEADLINE_EXCEEDED, message=message
+        )
     return conditions.reconciling(active=True, reason=reason, message=message)
 
 
@@ -325,9 +400,15 @@ def _backup(info: GetStorageInfoResponse) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _status_fields(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome) -> dict[str, Any]:
+def _status_fields(
+    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome
+) -> dict[str, Any]:
     claim = observed.claim or {}
-    requested = ((claim.get("spec") or {}).get("resources") or {}).get("requests", {}).get("storage", broker.size)
+    requested = (
+        ((claim.get("spec") or {}).get("resources") or {})
+        .get("requests", {})
+        .get("storage", broker.size)
+    )
     capacity = plan.capacity(claim)
     storage = {"requested": requested} | ({"capacity": capacity} if capacity else {})
     result: dict[str, Any] = {
@@ -339,8 +420,14 @@ def _status_fields(observed: plan.Observed, broker: EffectiveBroker, outcome: Ou
     if claim or not broker.uses_postgres:
         result["storage"] = storage
     if observed.deployment is not None:
-        result |= {"readyReplicas": pods.ready_replicas(observed.deployment), **database.leadership(outcome.reports)}
+        result |= {
+            "readyReplicas": pods.ready_replicas(observed.deployment),
+            **database.leadership(outcome.reports),
+        }
     if broker.spec.dashboard.enabled:
         is_ready = pods.ready_replicas(observed.objects.get(("Deployment", n.DASHBOARD))) > 0
-        result["dashboard"] = {"url": f"http://{observed.names.dashboard_host}:{n.DASHBOARD_PORT}", "ready": is_ready}
+        result["dashboard"] = {
+            "url": f"http://{observed.names.dashboard_host}:{n.DASHBOARD_PORT}",
+            "ready": is_ready,
+        }
     return result | ({"version": outcome.version} if outcome.version else {})

@@ -17,8 +17,12 @@ from anvilmq_operator.render import names as n
 from anvilmq_operator.render.postgres import CA_VOLUME
 
 _BLOCKS_LEADER: Final = ("DatabaseReplicationStalled", "DatabaseLocked")
-_MISSING_URL: Final = re.compile(r"""secret "anvilmq-postgres.*" not found|couldn't find key \S+ in Secret \S+""")
-_MISSING_CA: Final = re.compile(rf'"{CA_VOLUME}" : (secret .* not found|references non-existent secret key.*)')
+_MISSING_URL: Final = re.compile(
+    r"""secret "anvilmq-postgres.*" not found|couldn't find key \S+ in Secret \S+"""
+)
+_MISSING_CA: Final = re.compile(
+    rf'"{CA_VOLUME}" : (secret .* not found|references non-existent secret key.*)'
+)
 
 
 class Connection(msgspec.Struct, frozen=True):
@@ -46,16 +50,29 @@ def leadership(reports: Sequence[ReplicaReport]) -> dict[str, Any]:
 
 def condition(observed: Observed, reports: Sequence[ReplicaReport]) -> DesiredCondition:
     """Build the DatabaseAvailable condition, which is True if any replica is connected and commits can finish."""
-    # If the operator cannot reach the pods directly, a ready replica still shows that the database works.
-    is_connected = any(report.database.available for report in reports) if reports else observed.serves
-    # An engine that is blocked in its first commit still reports a connection. Only the other replicas see the cause.
+    # If the operator cannot reach the pods directly, a ready replica still shows that the database
+    # works.
+    is_connected = (
+        any(report.database.available for report in reports) if reports else observed.serves
+    )
+    # An engine that is blocked in its first commit still reports a connection. Only the other
+    # replicas see the cause.
     if is_connected and not any(report.database.reason in _BLOCKS_LEADER for report in reports):
-        warning = max((report.database.message for report in reports if report.database.available), default="")
-        return DesiredCondition(Condition.DATABASE_AVAILABLE, Status.TRUE, Reason.CONNECTED, warning)
+        warning = max(
+            (report.database.message for report in reports if report.database.available), default=""
+        )
+        return DesiredCondition(
+            Condition.DATABASE_AVAILABLE, Status.TRUE, Reason.CONNECTED, warning
+        )
     if failure := problem(observed, reports):
-        return DesiredCondition(Condition.DATABASE_AVAILABLE, Status.FALSE, failure.reason, failure.message)
+        return DesiredCondition(
+            Condition.DATABASE_AVAILABLE, Status.FALSE, failure.reason, failure.message
+        )
     return DesiredCondition(
-        Condition.DATABASE_AVAILABLE, Status.UNKNOWN, Reason.NOT_CONNECTED, "no replica has connected"
+        Condition.DATABASE_AVAILABLE,
+        Status.UNKNOWN,
+        Reason.NOT_CONNECTED,
+        "no replica has connected",
     )
 
 
@@ -69,10 +86,14 @@ def problem(observed: Observed, reports: Sequence[ReplicaReport]) -> Verdict | N
     for connection in (report.database for report in reports):
         if connection.available or connection.reason == "Connecting":
             continue
-        reason, message = pods.PERMANENT_FAILURES.get(connection.reason), pods.with_spec_fields(connection.message)
+        reason, message = (
+            pods.PERMANENT_FAILURES.get(connection.reason),
+            pods.with_spec_fields(connection.message),
+        )
         if reason is Reason.DATABASE_AUTH_FAILED:
             return Verdict(
-                reason, f"{message}; to load a new password, run kubectl rollout restart deployment/{n.NAME}"
+                reason,
+                f"{message}; to load a new password, run kubectl rollout restart deployment/{n.NAME}",
             )
         return Verdict(Reason.DATABASE_UNUSABLE if reason else Reason.DATABASE_UNREACHABLE, message)
     return None

@@ -17,9 +17,19 @@ from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2, types_pb2
 
-FEATURES: Final = {model.JOB_SCHEDULER: "schedulers", model.FLOW_TEMPLATE: "templates", model.QUEUE: "queues"}
+FEATURES: Final = {
+    model.JOB_SCHEDULER: "schedulers",
+    model.FLOW_TEMPLATE: "templates",
+    model.QUEUE: "queues",
+}
 """Broker feature that each kind requires."""
-SCHEDULE_FIELDS: Final = ("lastScheduleTime", "nextScheduleTime", "lastJobId", "lastFlowId", *run_health.FIELDS)
+SCHEDULE_FIELDS: Final = (
+    "lastScheduleTime",
+    "nextScheduleTime",
+    "lastJobId",
+    "lastFlowId",
+    *run_health.FIELDS,
+)
 """Status fields that change with every scheduled run. Writes that change only these fields are rate-limited."""
 
 
@@ -53,7 +63,8 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 def stored_of(
-    definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition, pooled: Collection[str] = ()
+    definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition,
+    pooled: Collection[str] = (),
 ) -> Stored:
     """Extract the stored state from a broker response. The queues in `pooled` do not count as lacking a worker."""
     if definition.health.unserved_queue in pooled:
@@ -131,8 +142,8 @@ def decide(
         return Step()
     if resource.is_paused:
         return Step(status=view.paused_status(resource, now_ms))
-    # If the Broker is missing and cannot be created, an applied definition must not stay Ready, because no other
-    # status would show that it has stopped working.
+    # If the Broker is missing and cannot be created, an applied definition must not stay Ready,
+    # because no other status would show that it has stopped working.
     synced = is_applied(resource) and not broker.missing_cause
     # An applied definition is sent again only if the broker's copy differs, or if it is a template
     # with a `when` step that the broker has never checked for warnings.
@@ -140,14 +151,21 @@ def decide(
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
     if obstacle is not None:
-        # An applied definition stays Ready during an outage. The Broker's status reports the outage.
+        # An applied definition stays Ready during an outage. The Broker's status reports the
+        # outage.
         status = None if synced else waiting(resource, *obstacle, now_ms)
         return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if feature := _missing_feature(resource, broker):
-        return Step(status=failed(resource, view.unless_upgrading(_too_old(feature, broker), broker), now_ms))
+        return Step(
+            status=failed(
+                resource, view.unless_upgrading(_too_old(feature, broker), broker), now_ms
+            )
+        )
     is_same_as_rejected_request = rejected == rejection(resource, broker)
     if is_same_as_rejected_request and _is_stalled(resource):
-        return Step()  # Sending it again would not help, and the status already shows the rejection.
+        return (
+            Step()
+        )  # Sending it again would not help, and the status already shows the rejection.
     return Step(send=True)
 
 
@@ -169,7 +187,8 @@ def rejection(resource: model.Resource, broker: BrokerView) -> Rejection:
 def uses_templates(resource: model.Resource) -> bool:
     """Return whether a resource refers to a FlowTemplate, so that an edit of that template can make it invalid.
 
-    That is true of a JobScheduler that runs a flow, and of a FlowTemplate that has a nested template.
+    That is true of a JobScheduler that runs a flow, and of a FlowTemplate that has a nested
+    template.
     """
     if resource.key.kind == model.FLOW_TEMPLATE:
         return bool(workspaces.outline(resource.spec).nested)
@@ -179,7 +198,8 @@ def uses_templates(resource: model.Resource) -> bool:
 def is_lasting(resource: model.Resource, verdict: verdicts.Verdict) -> bool:
     """Return whether a rejected definition would be rejected again for as long as it is not edited.
 
-    A name conflict, or a mismatch with a template that it uses, can be fixed by changing the other resource.
+    A name conflict, or a mismatch with a template that it uses, can be fixed by changing the other
+    resource.
     """
     return verdict.reason is not Reason.NAME_CONFLICT and not uses_templates(resource)
 
@@ -188,7 +208,9 @@ def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, 
     """Build the status of a definition that the broker has stored."""
     problem = verdicts.from_problem(stored.problem_reason, stored.problem_message)
     if problem is not None:
-        status = with_condition(resource, failed(resource, problem, now_ms), view.suspended(resource), now_ms)
+        status = with_condition(
+            resource, failed(resource, problem, now_ms), view.suspended(resource), now_ms
+        )
         return _with_hash(resource, status, stored, now_ms)
     finished = not stored.next_tick_ms and _can_complete(resource.spec)
     return _with_hash(resource, _ready(resource, now_ms, finished=finished), stored, now_ms)
@@ -240,13 +262,19 @@ def _synced_status(resource: model.Resource, stored: Stored | None, now_ms: int)
 
 def _ready(resource: model.Resource, now_ms: int, *, finished: bool) -> dict[str, Any]:
     """Build a Ready status. `finished` means that the schedule has no future runs."""
-    ready = DesiredCondition(Condition.READY, Status.TRUE, Reason.COMPLETED if finished else Reason.APPLIED)
+    ready = DesiredCondition(
+        Condition.READY, Status.TRUE, Reason.COMPLETED if finished else Reason.APPLIED
+    )
     return _with_readiness(resource, (*conditions.settled(ready), view.suspended(resource)), now_ms)
 
 
-def _obstacle(resource: model.Resource, broker: BrokerView, template: TemplateView | None) -> tuple[Reason, str] | None:
+def _obstacle(
+    resource: model.Resource, broker: BrokerView, template: TemplateView | None
+) -> tuple[Reason, str] | None:
     return view.broker_obstacle(broker) or (
-        view.template_obstacle(template) if template is not None and not _missing_feature(resource, broker) else None
+        view.template_obstacle(template)
+        if template is not None and not _missing_feature(resource, broker)
+        else None
     )
 
 
@@ -269,7 +297,9 @@ def _too_old(feature: str, broker: BrokerView) -> verdicts.Verdict:
     )
 
 
-def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
+def _with_hash(
+    resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int
+) -> dict[str, Any]:
     """Add the applied hash to a status, and the details of its kind: a template's summary, or a scheduler's runs."""
     status["appliedHash"] = stored.spec_hash
     if resource.key.kind != model.FLOW_TEMPLATE:
@@ -287,27 +317,37 @@ def _with_hash(resource: model.Resource, status: dict[str, Any], stored: Stored,
     return status
 
 
-def with_runs(resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int) -> dict[str, Any]:
+def with_runs(
+    resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int
+) -> dict[str, Any]:
     """Return the status with the times and results of the scheduler's runs."""
     if stored.health is not None:
         overdue = run_health.overdue(stored.health.overdue_at_ms, is_overdue=stored.health.overdue)
-        health = run_health.condition(stored.health, stored.blocker, stored.hazard, stored.slot_wait)
+        health = run_health.condition(
+            stored.health, stored.blocker, stored.hazard, stored.slot_wait
+        )
         status = _with_health(resource, status, health, now_ms)
         status = with_condition(resource, status, overdue, now_ms)
     times = zip(SCHEDULE_FIELDS, times_of(stored), strict=True)
     # A broker on a new volume does not know of the last success.
-    kept = {k: v for k, v in status.items() if k not in SCHEDULE_FIELDS or k == "lastSuccessfulTime"}
+    kept = {
+        k: v for k, v in status.items() if k not in SCHEDULE_FIELDS or k == "lastSuccessfulTime"
+    }
     return kept | {k: v for k, v in times if v != ""}
 
 
-def during_outage(resource: model.Resource, broker: BrokerView, status: dict[str, Any], now_ms: int) -> dict[str, Any]:
+def during_outage(
+    resource: model.Resource, broker: BrokerView, status: dict[str, Any], now_ms: int
+) -> dict[str, Any]:
     """Return a scheduler's status while its broker cannot report on the runs."""
     was_shown = conditions.reason_of(status, Condition.RUNS_HEALTHY) == Reason.BROKER_NOT_READY
     if outage := run_health.outage(broker.lost_node, is_shown=was_shown or has_handlers(resource)):
         status = _with_health(resource, status, outage, now_ms)
     overdue_ms = conditions.parse_ms(status.get("overdueTime"))
     if overdue_ms is not None and overdue_ms <= now_ms and not resource.spec.get("suspend"):
-        status = with_condition(resource, status, run_health.overdue(overdue_ms, is_overdue=True), now_ms)
+        status = with_condition(
+            resource, status, run_health.overdue(overdue_ms, is_overdue=True), now_ms
+        )
     return status
 
 
@@ -329,7 +369,8 @@ def pins_runs(resource: model.Resource) -> bool:
 def with_run_counts(status: dict[str, Any], outdated: int, uncounted: int) -> dict[str, Any]:
     """Return a template's status with new counts of its runs. A count of zero is left out.
 
-    `outdated` runs are on older revisions. `uncounted` runs do not count toward the template's concurrency limit.
+    `outdated` runs are on older revisions. `uncounted` runs do not count toward the template's
+    concurrency limit.
     """
     counts = {"outdatedRuns": outdated, "uncountedRuns": uncounted}
     others = {key: value for key, value in status.items() if key not in counts}
@@ -354,7 +395,9 @@ def _with_health(
     return run_health.with_problem(with_condition(resource, status, health, now_ms))
 
 
-def _with_readiness(resource: model.Resource, desired: tuple[DesiredCondition, ...], now_ms: int) -> dict[str, Any]:
+def _with_readiness(
+    resource: model.Resource, desired: tuple[DesiredCondition, ...], now_ms: int
+) -> dict[str, Any]:
     status = view.with_conditions(resource, desired, now_ms)
     return run_health.with_problem(status) if resource.key.kind == model.JOB_SCHEDULER else status
 
@@ -363,7 +406,9 @@ def with_condition(
     resource: model.Resource, status: dict[str, Any], desired: DesiredCondition, now_ms: int
 ) -> dict[str, Any]:
     """Return a new status of the resource with one condition replaced or appended."""
-    updated, *_ = conditions.merge(resource.status.get("conditions") or (), [desired], resource.generation, now_ms)
+    updated, *_ = conditions.merge(
+        resource.status.get("conditions") or (), [desired], resource.generation, now_ms
+    )
     by_type = {item["type"]: item for item in (*status["conditions"], updated)}
     return status | {"conditions": list(by_type.values())}
 

@@ -30,8 +30,13 @@ def is_unchanged(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
     """Return whether a write had no effect, which happens when a mutating webhook overrides the same fields again."""
 
     def content(live: Mapping[str, Any]) -> list[Any]:
-        metadata = [live["metadata"].get(name) for name in ("labels", "annotations", "ownerReferences")]
-        return [metadata, {name: value for name, value in live.items() if name not in ("metadata", "status")}]
+        metadata = [
+            live["metadata"].get(name) for name in ("labels", "annotations", "ownerReferences")
+        ]
+        return [
+            metadata,
+            {name: value for name, value in live.items() if name not in ("metadata", "status")},
+        ]
 
     return content(before) == content(after)
 
@@ -47,7 +52,9 @@ def quantity(text: str) -> Decimal:
 def _mismatches(desired: Any, live: Any, is_quantity: bool = False) -> bool:
     if isinstance(desired, Mapping):
         return not isinstance(live, Mapping) or any(
-            _mismatches(value, live.get(key), is_quantity or key in ("requests", "limits", "sizeLimit"))
+            _mismatches(
+                value, live.get(key), is_quantity or key in ("requests", "limits", "sizeLimit")
+            )
             for key, value in desired.items()
             # The API server omits empty maps, lists and strings, so treat them as absent.
             if value not in ({}, [], "") or live.get(key)
@@ -66,7 +73,10 @@ def _list_mismatches(desired: list[Any], live: list[Any]) -> bool:
             _mismatches(expected, actual) for expected, actual in zip(desired, live, strict=True)
         )
     live_by_key = {item.get(key): item for item in live if isinstance(item, Mapping)}
-    return any(item[key] not in live_by_key or _mismatches(item, live_by_key[item[key]]) for item in desired)
+    return any(
+        item[key] not in live_by_key or _mismatches(item, live_by_key[item[key]])
+        for item in desired
+    )
 
 
 def _list_key(items: list[Any]) -> str | None:
@@ -87,7 +97,11 @@ def _same_quantity(expected: str, actual: str) -> bool:
 
 def _has_obsolete_fields(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
     for entry in live.get("metadata", {}).get("managedFields") or ():
-        if entry.get("manager") == MANAGER and entry.get("operation") == "Apply" and not entry.get("subresource"):
+        if (
+            entry.get("manager") == MANAGER
+            and entry.get("operation") == "Apply"
+            and not entry.get("subresource")
+        ):
             return _owns_more(entry.get("fieldsV1") or {}, desired)
     return False
 
@@ -97,11 +111,19 @@ def _owns_more(fields: Mapping[str, Any], desired: Any) -> bool:
     for name, below in fields.items():
         kind, _, rest = name.partition(":")
         if kind == "f":
-            if not isinstance(desired, Mapping) or rest not in desired or _owns_more(below, desired[rest]):
+            if (
+                not isinstance(desired, Mapping)
+                or rest not in desired
+                or _owns_more(below, desired[rest])
+            ):
                 return True
         elif kind == "k":
             keys = json.loads(rest)
-            matches = [item for item in desired if keys.items() <= item.items()] if isinstance(desired, list) else []
+            matches = (
+                [item for item in desired if keys.items() <= item.items()]
+                if isinstance(desired, list)
+                else []
+            )
             if not matches or _owns_more(below, matches[0]):
                 return True
         elif kind == "v" and (not isinstance(desired, list) or json.loads(rest) not in desired):

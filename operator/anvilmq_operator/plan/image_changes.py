@@ -36,7 +36,9 @@ class ImageChange(msgspec.Struct, frozen=True, rename="camel", omit_defaults=Tru
 
     def without_backup(self, cause: str) -> ImageChange:
         """Record why the change goes ahead without a backup."""
-        return msgspec.structs.replace(self, message=f"there is no backup, because {cause}"[:_MAX_MESSAGE])
+        return msgspec.structs.replace(
+            self, message=f"there is no backup, because {cause}"[:_MAX_MESSAGE]
+        )
 
 
 Changes = tuple[ImageChange, ...]
@@ -51,18 +53,26 @@ def current_image(observed: Observed) -> str:
     return str(observed.broker.status.get("image", ""))
 
 
-def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image: str, now_ms: int) -> Changes:
+def updated(
+    changes: Changes, observed: Observed, spec: model.BrokerSpec, image: str, now_ms: int
+) -> Changes:
     """Return the history of image changes, newest first, for a Broker that should now have `image`.
 
-    If its workload has another image, the first entry is that change, and says why if no backup can precede it.
+    If its workload has another image, the first entry is that change, and says why if no backup can
+    precede it.
     """
     current = current_image(observed)
     changes = with_applied(changes, current)
-    # Unapplied changes are left out of the history, so a change that is withdrawn and repeated gets a fresh backup.
+    # Unapplied changes are left out of the history, so a change that is withdrawn and repeated gets
+    # a fresh backup.
     earlier = tuple(change for change in changes if change.applied)
     if current in ("", image):
         return earlier  # The Broker is new, or already has the image.
-    if changes and not changes[0].applied and (changes[0].previous_image, changes[0].image) == (current, image):
+    if (
+        changes
+        and not changes[0].applied
+        and (changes[0].previous_image, changes[0].image) == (current, image)
+    ):
         # This change is already recorded. Unlike for a new one, an outage is no reason to skip
         # the backup, so keep waiting for it.
         change = changes[0]
@@ -78,12 +88,15 @@ def updated(changes: Changes, observed: Observed, spec: model.BrokerSpec, image:
 def _drop_one_if_full(changes: Changes) -> Changes:
     """Drop one change from a full history: the oldest that has no backup, or else the oldest of all.
 
-    A rollback or a fixed image is a change too, and must not displace the backup from before the upgrade.
+    A rollback or a fixed image is a change too, and must not displace the backup from before the
+    upgrade.
     """
     if len(changes) < MAX_CHANGES:
         return changes
     without_backup = [index for index, change in enumerate(changes) if not change.backup]
-    dropped = max(without_backup, default=len(changes) - 1)  # The oldest change has the highest index.
+    dropped = max(
+        without_backup, default=len(changes) - 1
+    )  # The oldest change has the highest index.
     return changes[:dropped] + changes[dropped + 1 :]
 
 
@@ -112,7 +125,9 @@ def is_restarting(observed: Observed, spec: model.BrokerSpec, now_ms: int) -> bo
         return False  # It has never responded, or it needs the user's help.
     if conditions.is_true(status, Condition.READY):
         return True  # It has only just stopped, and the status does not show that yet.
-    unready_ms = conditions.parse_ms(conditions.find(status, Condition.READY).get("lastTransitionTime")) or 0
+    unready_ms = (
+        conditions.parse_ms(conditions.find(status, Condition.READY).get("lastTransitionTime")) or 0
+    )
     return now_ms - unready_ms < RESTART_MS
 
 
@@ -132,9 +147,14 @@ def has_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
 def can_back_up(observed: Observed, spec: model.BrokerSpec) -> bool:
     """Return whether the running pod would write a backup to the location in `spec.backup`.
 
-    The StatefulSet must have settled (finished its rollout), or the pod could still have an earlier location.
+    The StatefulSet must have settled (finished its rollout), or the pod could still have an earlier
+    location.
     """
-    return has_backup_location(observed, spec) and observed.serves and pods.is_settled(observed.stateful_set)
+    return (
+        has_backup_location(observed, spec)
+        and observed.serves
+        and pods.is_settled(observed.stateful_set)
+    )
 
 
 def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
@@ -150,5 +170,7 @@ def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
 
 def _outage(observed: Observed) -> str:
     """Return the reason for skipping a backup if the broker is down or unreachable, or else an empty string."""
-    is_unreachable = conditions.reason_of(observed.broker.status, Condition.REACHABLE) == Reason.UNREACHABLE
+    is_unreachable = (
+        conditions.reason_of(observed.broker.status, Condition.REACHABLE) == Reason.UNREACHABLE
+    )
     return "the broker was not responding" if is_unreachable or not observed.serves else ""

@@ -1,8 +1,9 @@
 """Plans the move of a Broker's data between its volume and PostgreSQL.
 
-The operator checks the database, stops the broker, runs `anvilmq-broker migrate`, and records the result on the volume
-claim. Each step is derived from live objects, so a migration resumes after the operator restarts or the Broker is
-recreated. The command is safe to repeat, and ensures that at most one store can serve.
+The operator checks the database, stops the broker, runs `anvilmq-broker migrate`, and records the
+result on the volume claim. Each step is derived from live objects, so a migration resumes after the
+operator restarts or the Broker is recreated. The command is safe to repeat, and ensures that at
+most one store can serve.
 """
 
 from __future__ import annotations
@@ -80,12 +81,18 @@ def is_reported(status: Mapping[str, Any]) -> bool:
     return "migration" in status and status["migration"]["phase"] != Phase.COMPLETED
 
 
-def decide(observed: Observed, broker: EffectiveBroker, tokens: Tokens, *, expansion_rejected: bool) -> list[Action]:
+def decide(
+    observed: Observed, broker: EffectiveBroker, tokens: Tokens, *, expansion_rejected: bool
+) -> list[Action]:
     """Return the next actions of a needed migration. There are none unless the user has requested it."""
     if not broker.spec.storage.allows_migration:
         return []
-    actions = plan.apply_changed(render.common(observed.names, broker, tokens, observed.ca), observed)
-    if not broker.uses_postgres and (preparation := _prepare_claim(observed, broker, expansion_rejected)):
+    actions = plan.apply_changed(
+        render.common(observed.names, broker, tokens, observed.ca), observed
+    )
+    if not broker.uses_postgres and (
+        preparation := _prepare_claim(observed, broker, expansion_rejected)
+    ):
         return actions + preparation
     return actions + _next_step(observed, broker)
 
@@ -104,17 +111,29 @@ def progress(observed: Observed, broker: EffectiveBroker) -> Progress | None:
         return Progress(phase, f"{_DESCRIPTIONS[phase]}: {rows} rows", rows)
     if code := (last_exit := _last_exit(pod)).get("exitCode"):
         report = pods.last_record(last_exit.get("message", ""), "reason")
-        unexplained = f"the migration exited with code {code}; see kubectl describe pod {n.MIGRATION}"
-        message = pods.with_spec_fields(f"{report['reason']}: {report.get('message')}") if report else unexplained
+        unexplained = (
+            f"the migration exited with code {code}; see kubectl describe pod {n.MIGRATION}"
+        )
+        message = (
+            pods.with_spec_fields(f"{report['reason']}: {report.get('message')}")
+            if report
+            else unexplained
+        )
         return Progress(phase if report and code == _RETRYABLE_EXIT_CODE else Phase.FAILED, message)
-    cause = database.missing_secret(pod, observed.warning) or observed.warning or pods.waiting_reason(pod)
+    cause = (
+        database.missing_secret(pod, observed.warning)
+        or observed.warning
+        or pods.waiting_reason(pod)
+    )
     return Progress(phase, f"{_DESCRIPTIONS[phase]}: {cause}" if cause else _DESCRIPTIONS[phase])
 
 
 def obstacle(observed: Observed, broker: EffectiveBroker) -> Verdict | None:
     """Return the problem that the user must fix before a needed migration can finish."""
     if state := progress(observed, broker):
-        return Verdict(Reason.MIGRATION_FAILED, state.message) if state.phase is Phase.FAILED else None
+        return (
+            Verdict(Reason.MIGRATION_FAILED, state.message) if state.phase is Phase.FAILED else None
+        )
     if broker.uses_postgres:
         message = (
             f"the jobs are on volume claim {n.CLAIM}; set spec.storage.postgres.migrateFromVolume to move them, "
@@ -131,13 +150,20 @@ def status_fields(observed: Observed, broker: EffectiveBroker) -> dict[str, Any]
     if broker.spec.storage.allows_migration:
         state = progress(observed, broker) or Progress(Phase.COMPLETED, "")
         rows = {"progress": state.rows} if state.rows else {}
-        fields["migration"] = {"target": str(broker.spec.storage.store), "phase": str(state.phase), **rows}
+        fields["migration"] = {
+            "target": str(broker.spec.storage.store),
+            "phase": str(state.phase),
+            **rows,
+        }
     return fields
 
 
 def _step(observed: Observed, broker: EffectiveBroker) -> Phase:
-    # The check prevents a needless outage. A broker that is suspended, or whose volume is retired, is already down.
-    is_down = broker.spec.suspend or pods.termination_reason(observed.pod)[0] is Reason.MIGRATION_REQUIRED
+    # The check prevents a needless outage. A broker that is suspended, or whose volume is retired,
+    # is already down.
+    is_down = (
+        broker.spec.suspend or pods.termination_reason(observed.pod)[0] is Reason.MIGRATION_REQUIRED
+    )
     if observed.stateful_set and not is_down:
         return Phase.CHECKING
     return Phase.STOPPING if observed.workload or observed.replicas else Phase.COPYING
@@ -152,13 +178,17 @@ def _next_step(observed: Observed, broker: EffectiveBroker) -> list[Action]:
         return [] if pods.is_deleting(live) else [plan.Delete.of(live)]
     if _last_exit(live).get("exitCode") != 0:
         return []
-    return stop if _step(observed, broker) is Phase.CHECKING else [_record(broker.spec.storage.store)]
+    return (
+        stop if _step(observed, broker) is Phase.CHECKING else [_record(broker.spec.storage.store)]
+    )
 
 
 def _desired_pod(observed: Observed, broker: EffectiveBroker) -> Manifest | None:
     step, claim = _step(observed, broker), observed.claim
     # A pod would keep a deleted claim from going away.
-    if step is Phase.STOPPING or (step is Phase.COPYING and (claim is None or pods.is_deleting(claim))):
+    if step is Phase.STOPPING or (
+        step is Phase.COPYING and (claim is None or pods.is_deleting(claim))
+    ):
         return None
     return migration_pod(observed.names, broker, check=step is Phase.CHECKING)
 
@@ -180,7 +210,9 @@ def _last_exit(pod: Manifest) -> Manifest:
     return {}
 
 
-def _prepare_claim(observed: Observed, broker: EffectiveBroker, expansion_rejected: bool) -> list[Action]:
+def _prepare_claim(
+    observed: Observed, broker: EffectiveBroker, expansion_rejected: bool
+) -> list[Action]:
     """Provide the target volume. It is annotated first, so that it cannot be mistaken for the source."""
     volume = plan.volume_of(observed, broker, expansion_rejected=expansion_rejected)
     if observed.claim is None:
@@ -193,7 +225,9 @@ def _prepare_claim(observed: Observed, broker: EffectiveBroker, expansion_reject
         return [plan.Apply(claim)]
     if not _points_to_postgres(observed.claim):
         return [_record(Store.POSTGRES)]
-    return plan.replace_unbound_claim(observed, broker) or plan.update_claim(observed, broker, volume)
+    return plan.replace_unbound_claim(observed, broker) or plan.update_claim(
+        observed, broker, volume
+    )
 
 
 def _record(store: Store) -> Action:

@@ -1,6 +1,7 @@
 """Builds the body of a notice in each format.
 
-Its text has only names from manifests, reasons, IDs and dates, so a job or a sender cannot add a mention or a link.
+Its text has only names from manifests, reasons, IDs and dates, so a job or a sender cannot add a
+mention or a link.
 """
 
 from __future__ import annotations
@@ -61,9 +62,12 @@ class Notice(msgspec.Struct, frozen=True):
 def by_priority(changes: Iterable[Change]) -> list[Change]:
     """Order changes: the Broker's first, then other resources' problems, then recoveries.
 
-    Within each rank, the kinds of resource alternate, so that one kind cannot fill a notice that is cut short.
+    Within each rank, the kinds of resource alternate, so that one kind cannot fill a notice that is
+    cut short.
     """
-    groups: defaultdict[int, defaultdict[str, list[Change]]] = defaultdict(lambda: defaultdict(list))
+    groups: defaultdict[int, defaultdict[str, list[Change]]] = defaultdict(
+        lambda: defaultdict(list)
+    )
     for change in sorted(changes, key=lambda change: change.subject.key):
         groups[_rank(change)][change.subject.key.kind].append(change)
     ordered: list[Change] = []
@@ -94,8 +98,8 @@ def describe_job(job: types_pb2.Job) -> Run:
 def _failed_path(node: flow_service_pb2.FlowTree) -> list[str]:
     """Return the names that lead from a node to the step that failed it, outermost first.
 
-    Only loops and graphs of steps are searched, because a manifest defines their children. An ordinary job's handler
-    can give its children any name, which is not safe to put in a notice.
+    Only loops and graphs of steps are searched, because a manifest defines their children. An
+    ordinary job's handler can give its children any name, which is not safe to put in a notice.
     """
     is_loop = node.step.kind == flow_service_pb2.STEP_KIND_FOR_EACH
     if not (is_loop or flow_steps.is_graph(node)):
@@ -105,7 +109,8 @@ def _failed_path(node: flow_service_pb2.FlowTree) -> list[str]:
         # An item's key is its position. Any other key is not from a manifest, and is left out.
         failed = [child for child in failed if child.job.node_key.isdecimal()]
     else:
-        # A child without a kind is not a declared step, and an optional step does not fail its graph.
+        # A child without a kind is not a declared step, and an optional step does not fail its
+        # graph.
         failed = [child for child in failed if child.step.kind and not child.step.optional]
     if not failed:
         return []
@@ -139,7 +144,11 @@ def _teams_card(lines: list[str]) -> dict[str, Any]:
         "version": "1.2",
         "body": blocks,
     }
-    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "contentUrl": None, "content": card}
+    attachment = {
+        "contentType": "application/vnd.microsoft.card.adaptive",
+        "contentUrl": None,
+        "content": card,
+    }
     return {"type": "message", "attachments": [attachment]}
 
 
@@ -165,7 +174,9 @@ def _lines(notice: Notice, format: Format) -> list[str]:
 def _more(namespace: str, count: int) -> str:
     """Return the closing line, which counts the changes that did not fit."""
     changes = "is 1 more change" if count == 1 else f"are {count} more changes"
-    return f"There {changes}. Run `kubectl get jobschedulers,flowruns,flowtemplates -n {namespace}`."
+    return (
+        f"There {changes}. Run `kubectl get jobschedulers,flowruns,flowtemplates -n {namespace}`."
+    )
 
 
 def _line(notice: Notice, change: Change, format: Format) -> str:
@@ -219,14 +230,17 @@ def _has_failed(change: Change) -> bool:
 def _command(notice: Notice, change: Change) -> str:
     """Return the kubectl arguments that show a change's problem.
 
-    `describe` needs no plugin, so it is preferred as long as the resource's status shows the problem.
+    `describe` needs no plugin, so it is preferred as long as the resource's status shows the
+    problem.
     """
     subject = change.subject
     kind = subject.key.kind
     if kind == model.BROKER:
         return f"describe brokers.anvilmq.io {subject.key.name}"
     if kind == model.FLOW_RUN:
-        is_in_status = not subject.reading.is_temporary  # A FlowRun with a TTL may be gone when the notice is read.
+        is_in_status = (
+            not subject.reading.is_temporary
+        )  # A FlowRun with a TTL may be gone when the notice is read.
     else:
         is_in_status = any(problem.reason == change.reason for problem in subject.reading.problems)
     if is_in_status or not change.run_id:
@@ -241,8 +255,8 @@ def _url(notice: Notice, change: Change) -> str:
     if not (notice.dashboard_url and change.run_id):
         return ""
     base = notice.dashboard_url.replace("{namespace}", notice.namespace).rstrip("/")
-    # If the broker could not describe the run, guess its type. A scheduler's run may be a job or a flow, so it gets the
-    # job page, which can show either. Any other run is a flow.
+    # If the broker could not describe the run, guess its type. A scheduler's run may be a job or a
+    # flow, so it gets the job page, which can show either. Any other run is a flow.
     guess = Run(is_flow=change.subject.key.kind != model.JOB_SCHEDULER)
     run = notice.runs.get(change.run_id, guess)
     return f"{base}/{'flows' if run.is_flow else 'jobs'}/{change.run_id}"

@@ -1,7 +1,8 @@
 """Summarizes a resource's lasting problems and failed runs, for the rules that decide when to send a notice (an alert).
 
-Each failure has a unique string, its *mark*, by which those rules recognize a failure that they have already reported.
-A problem that *must settle* is often brief, so it is reported only once it has lasted for some time.
+Each failure has a unique string, its *mark*, by which those rules recognize a failure that they
+have already reported. A problem that *must settle* is often brief, so it is reported only once it
+has lasted for some time.
 """
 
 from __future__ import annotations
@@ -93,7 +94,8 @@ class Subject(msgspec.Struct, frozen=True):
 
     Attributes:
         scheduled_failure: The latest failed run of a scheduler, which affects its health.
-        other_failure: The latest failed backfill of a scheduler, or direct run of a template. It does not.
+        other_failure: The latest failed backfill of a scheduler, or direct run of a template. It
+            does not.
         stuck: A run of a template or FlowRun that cannot progress.
         is_stuck_known: Whether the broker has been asked for such runs since the operator started.
     """
@@ -134,8 +136,12 @@ def with_failures(subject: Subject, definition: system_service_pb2.Definition) -
         )
     # A template's count of failed runs is part of its `last_run`.
     last = definition.last_run
-    runs = types_pb2.FailedRuns(count=last.failed_count, job_id=last.failed_flow_id, failed_at_ms=last.failed_at_ms)
-    return replace(subject, other_failure=_counted(enum_name(types_pb2.FinishReason, last.failed_reason), runs))
+    runs = types_pb2.FailedRuns(
+        count=last.failed_count, job_id=last.failed_flow_id, failed_at_ms=last.failed_at_ms
+    )
+    return replace(
+        subject, other_failure=_counted(enum_name(types_pb2.FinishReason, last.failed_reason), runs)
+    )
 
 
 def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
@@ -143,13 +149,16 @@ def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
     if not runs.count:
         return None
     mark = f"{runs.job_id} {runs.count}"  # The count tells two failures of the same run apart.
-    return Failure(str(reason), at_ms=runs.failed_at_ms, mark=mark, run_id=runs.job_id, count=runs.count)
+    return Failure(
+        str(reason), at_ms=runs.failed_at_ms, mark=mark, run_id=runs.job_id, count=runs.count
+    )
 
 
 def _read_broker(resource: model.Resource) -> Reading:
     """Summarize a Broker. A suspended one is down on purpose, so its health is UNKNOWN."""
     reading = Reading() if resource.spec.get("suspend") else _readiness(resource)
-    # Each new value of this annotation asks for a test notice. It is truncated because the status records it.
+    # Each new value of this annotation asks for a test notice. It is truncated because the status
+    # records it.
     test = resource.annotations.get(model.TEST_NOTICE, "")[:64]
     return replace(reading, test=test, failed_upgrade=_failed_upgrade(resource.status))
 
@@ -159,7 +168,8 @@ def _failed_upgrade(status: Mapping[str, Any]) -> Failure | None:
     condition = conditions.find(status, Condition.UP_TO_DATE)
     if condition.get("reason") != Reason.UPGRADE_FAILED:
         return None
-    # Prefer `status.upgrade.time`, which is when the upgrade failed. The condition turned False earlier than that.
+    # Prefer `status.upgrade.time`, which is when the upgrade failed. The condition turned False
+    # earlier than that.
     time = status.get("upgrade", {}).get("time") or condition["lastTransitionTime"]
     at_ms = conditions.parse_ms(time) or 0
     return Failure(str(Reason.UPGRADE_FAILED), at_ms, mark=time, message=condition["message"])
@@ -205,14 +215,18 @@ def _read_run(resource: model.Resource) -> Reading:
     )
     # The run cannot be submitted yet, for example because its broker or template is not ready.
     if reason in WAITING:
-        return replace(reading, health=Health.UNHEALTHY, problems=(_problem(outcome, must_settle=True),))
+        return replace(
+            reading, health=Health.UNHEALTHY, problems=(_problem(outcome, must_settle=True),)
+        )
     if reason in (Reason.RUNNING, Reason.SUCCEEDED):
         return replace(reading, health=Health.HEALTHY)
     if outcome.get("status") != Status.FALSE or reason in _CAUSED_BY_USER:
         return reading  # It has not failed, or the user has stopped it on purpose.
     time = resource.status.get("completionTime") or outcome.get("lastTransitionTime", "")
     at_ms = conditions.parse_ms(time) or 0
-    failure = Failure(reason, at_ms, mark=time, run_id=reading.flow_id, message=outcome.get("message", ""))
+    failure = Failure(
+        reason, at_ms, mark=time, run_id=reading.flow_id, message=outcome.get("message", "")
+    )
     return replace(reading, failure=failure)
 
 
@@ -227,7 +241,9 @@ def _readiness(resource: model.Resource) -> Reading:
 
 
 def _problem(condition: Mapping[str, Any], *, must_settle: bool = False) -> Problem:
-    return Problem(str(condition["reason"]), _changed_ms(condition), condition.get("message", ""), must_settle)
+    return Problem(
+        str(condition["reason"]), _changed_ms(condition), condition.get("message", ""), must_settle
+    )
 
 
 def _changed_ms(condition: Mapping[str, Any]) -> int:

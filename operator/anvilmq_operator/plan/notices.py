@@ -1,8 +1,9 @@
 """Decides what is news about a resource. The operator's DESIGN.md describes these rules.
 
-A resource's `status.notice` records what was last reported. Comparing that with its current state gives the same
-changes after a restart of the operator. Each failure has a unique string, its *mark*. The record stores the mark of the
-last reported failure of each kind, so that no failure is reported twice.
+A resource's `status.notice` records what was last reported. Comparing that with its current state
+gives the same changes after a restart of the operator. Each failure has a unique string, its
+*mark*. The record stores the mark of the last reported failure of each kind, so that no failure is
+reported twice.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ class Situation(msgspec.Struct, frozen=True):
     """The inputs of the rules that are the same for a whole namespace.
 
     Attributes:
-        settle_ms: How long a problem that is often brief, or a scheduler's recovery, must last to be reported.
+        settle_ms: How long a problem that is often brief, or a scheduler's recovery, must last to
+            be reported.
         repeat_ms: The interval at which a lasting problem is repeated, or 0 to report it once.
     """
 
@@ -100,7 +102,9 @@ class Change(msgspec.Struct, frozen=True):
         return self.reason not in (RECOVERED, TEST)
 
 
-def change_of(topic: Topic, subject: Subject, record: Record, situation: Situation) -> Change | None:
+def change_of(
+    topic: Topic, subject: Subject, record: Record, situation: Situation
+) -> Change | None:
     """Return what a notice should report about a resource under one topic, or None if nothing is new."""
     return _RULES[topic](subject, record, situation)
 
@@ -119,9 +123,14 @@ def updated_silently(subject: Subject, record: Record, situation: Situation) -> 
     if have_failures_ended and subject.reading.health is not Health.HEALTHY:
         # Normally a recovery notice clears RUN_FAILED, but something else keeps this scheduler
         # from being healthy. Clear it here, so that the next failed run gets a notice.
-        return replace(record, reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED))
+        return replace(
+            record,
+            reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED),
+        )
     if failure is not None:
-        return replace(record, failure=failure.mark)  # The notice that was sent covers this failure too.
+        return replace(
+            record, failure=failure.mark
+        )  # The notice that was sent covers this failure too.
     return record
 
 
@@ -145,7 +154,14 @@ def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Chan
     count = 1 if record.count is None else max(1, failure.count - record.count)
     updates = {"run": failure.mark, "count": failure.count}
     return Change(
-        subject, Topic.FAILED_RUNS, failure.reason, failure.at_ms, updates, failure.message, failure.run_id, count
+        subject,
+        Topic.FAILED_RUNS,
+        failure.reason,
+        failure.at_ms,
+        updates,
+        failure.message,
+        failure.run_id,
+        count,
     )
 
 
@@ -154,7 +170,14 @@ def _upgrade(subject: Subject, record: Record, _situation: Situation) -> Change 
     failure = subject.reading.failed_upgrade
     if failure is None or failure.mark == record.upgrade:
         return None
-    return Change(subject, Topic.UPGRADE, failure.reason, failure.at_ms, {"upgrade": failure.mark}, failure.message)
+    return Change(
+        subject,
+        Topic.UPGRADE,
+        failure.reason,
+        failure.at_ms,
+        {"upgrade": failure.mark},
+        failure.message,
+    )
 
 
 def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool:
@@ -164,7 +187,11 @@ def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool
 
 def _health(subject: Subject, record: Record, situation: Situation) -> Change | None:
     """Return the first of these that applies: a new problem, a reminder of a lasting one, or a recovery."""
-    problems = [problem for problem in _problems(subject, record, situation) if _is_due(subject, problem, situation)]
+    problems = [
+        problem
+        for problem in _problems(subject, record, situation)
+        if _is_due(subject, problem, situation)
+    ]
     for problem in problems:
         # A broker's outage goes through several reasons, but is one problem.
         is_same_outage = subject.key.kind == model.BROKER and bool(record.reasons)
@@ -183,7 +210,8 @@ def _health(subject: Subject, record: Record, situation: Situation) -> Change | 
 def _problems(subject: Subject, record: Record, situation: Situation) -> list[Problem]:
     """Return the resource's current problems, with the run's ID added to a RunFailed problem.
 
-    A scheduler's recent, unreported failure is included even if a success has since cleared it from the status.
+    A scheduler's recent, unreported failure is included even if a success has since cleared it from
+    the status.
     """
     problems = list(subject.problems)
     failure = subject.scheduled_failure
@@ -225,7 +253,15 @@ def _report(subject: Subject, problem: Problem, record: Record, situation: Situa
         updates["reasons"] = (*record.reasons, problem.reason)
     if problem.reason == Reason.RUN_FAILED and subject.scheduled_failure is not None:
         updates["failure"] = subject.scheduled_failure.mark
-    return Change(subject, Topic.HEALTH, problem.reason, problem.since_ms, updates, problem.message, problem.run_id)
+    return Change(
+        subject,
+        Topic.HEALTH,
+        problem.reason,
+        problem.since_ms,
+        updates,
+        problem.message,
+        problem.run_id,
+    )
 
 
 def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bool:

@@ -56,13 +56,20 @@ def addresses(pods: Iterable[Live], port: int) -> list[str]:
 def serves(stateful_set: Live | None, pod: Live | None) -> bool:
     """Return whether the broker is accepting connections.
 
-    A StatefulSet that was just recreated for a volume expansion has no status yet, so its pod is checked instead.
+    A StatefulSet that was just recreated for a volume expansion has no status yet, so its pod is
+    checked instead.
     """
     if ready_replicas(stateful_set):
         return True
     counted = ((stateful_set or {}).get("status") or {}).get("observedGeneration")
     desired = ((stateful_set or {}).get("spec") or {}).get("replicas", 1)
-    return stateful_set is not None and not counted and bool(desired) and pod is not None and pod_is_ready(pod)
+    return (
+        stateful_set is not None
+        and not counted
+        and bool(desired)
+        and pod is not None
+        and pod_is_ready(pod)
+    )
 
 
 def is_settled(stateful_set: Live | None) -> bool:
@@ -80,7 +87,8 @@ def is_settled(stateful_set: Live | None) -> bool:
 def is_stuck(pod: Live | None, stateful_set: Live | None) -> bool:
     """Return whether the pod is unready and has an outdated revision.
 
-    The StatefulSet controller waits for such a pod to become ready instead of replacing it (kubernetes#67250).
+    The StatefulSet controller waits for such a pod to become ready instead of replacing it
+    (kubernetes#67250).
     """
     if pod is None or stateful_set is None or is_deleting(pod) or pod_is_ready(pod):
         return False
@@ -97,7 +105,10 @@ def pod_is_ready(pod: Live) -> bool:
 
 
 def _condition_states(pod: Live) -> dict[str, str]:
-    return {item.get("type"): item.get("status") for item in (pod.get("status") or {}).get("conditions") or ()}
+    return {
+        item.get("type"): item.get("status")
+        for item in (pod.get("status") or {}).get("conditions") or ()
+    }
 
 
 def _is_marked_unreachable(pod: Live) -> bool:
@@ -119,14 +130,20 @@ def unreachable_cause(*candidates: Live | None) -> str:
 def lost_node(pod: Live | None, now_ms: int) -> str:
     """Return the name of the pod's node if it has stopped responding, or an empty string.
 
-    This is inferred from the pod, because an operator that is limited to namespaces cannot read nodes.
+    This is inferred from the pod, because an operator that is limited to namespaces cannot read
+    nodes.
     """
     if pod is None or phase(pod) in ("Succeeded", "Failed"):
         return ""
-    # A pod that was already unready gets no mark, but a working kubelet would have stopped it by its deadline.
+    # A pod that was already unready gets no mark, but a working kubelet would have stopped it by
+    # its deadline.
     deadline_ms = conditions.parse_ms(pod["metadata"].get("deletionTimestamp"))
     is_overdue = deadline_ms is not None and now_ms >= deadline_ms + _KILL_MARGIN_MS
-    return str(pod.get("spec", {}).get("nodeName", "")) if is_overdue or _is_marked_unreachable(pod) else ""
+    return (
+        str(pod.get("spec", {}).get("nodeName", ""))
+        if is_overdue or _is_marked_unreachable(pod)
+        else ""
+    )
 
 
 def termination_reason(pod: Live | None) -> tuple[Reason | None, str]:
@@ -146,7 +163,9 @@ def termination_reason(pod: Live | None) -> tuple[Reason | None, str]:
                 if "ANVILMQ_RESTORE_HOLD is not a known setting" in message:
                     return Reason.BROKER_TOO_OLD, RESTORE_HOLD_UNSUPPORTED
                 mapped = PERMANENT_FAILURES.get(reason)
-                return mapped, with_spec_fields(message if mapped == reason else f"{reason}: {message}")
+                return mapped, with_spec_fields(
+                    message if mapped == reason else f"{reason}: {message}"
+                )
     return None, ""
 
 
@@ -162,7 +181,9 @@ def waiting_reason(pod: Live | None) -> str:
     status = (pod or {}).get("status") or {}
     for container in status.get("containerStatuses") or ():
         if waiting := (container.get("state") or {}).get("waiting"):
-            return ": ".join(part for part in (waiting.get("reason"), waiting.get("message")) if part)
+            return ": ".join(
+                part for part in (waiting.get("reason"), waiting.get("message")) if part
+            )
     for item in status.get("conditions") or ():
         if item.get("type") == "PodScheduled" and item.get("status") == "False":
             return ": ".join(part for part in (item.get("reason"), item.get("message")) if part)
@@ -179,7 +200,9 @@ def sample_warning(subject: str, denial: str) -> str:
 
 def without_subject(message: str) -> str:
     """Remove the generated name of a pod or Job from an API error, so that the message is the same each time."""
-    return re.sub(r'^(Error creating: )?(Pod|pods|jobs\.batch) "[^"]*" is (invalid|forbidden): ', "", message)
+    return re.sub(
+        r'^(Error creating: )?(Pod|pods|jobs\.batch) "[^"]*" is (invalid|forbidden): ', "", message
+    )
 
 
 def last_record(text: str, key: str) -> dict[str, Any] | None:

@@ -26,7 +26,10 @@ def failure(deployment: Live, workers: Iterable[Live], now_ms: int) -> Verdict |
         return Verdict(Reason.WORKER_FAILED, message)
     for worker in workers:
         status = worker.get("status") or {}
-        for container in (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ())):
+        for container in (
+            *status.get("initContainerStatuses", ()),
+            *status.get("containerStatuses", ()),
+        ):
             if message := _container_failure(container, now_ms):
                 return Verdict(Reason.WORKER_FAILED, f"pod {worker['metadata']['name']}: {message}")
     return None
@@ -34,12 +37,16 @@ def failure(deployment: Live, workers: Iterable[Live], now_ms: int) -> Verdict |
 
 def overdue(deployment: Live, workers: Sequence[Live], cause: str, now_ms: int) -> Verdict | None:
     """Report a pool that has had no ready worker for too long, because its schedulers do not report it."""
-    created_ms = [conditions.parse_ms(worker["metadata"]["creationTimestamp"]) or now_ms for worker in workers]
+    created_ms = [
+        conditions.parse_ms(worker["metadata"]["creationTimestamp"]) or now_ms for worker in workers
+    ]
     if pods.ready_replicas(deployment) or any(map(pods.pod_is_ready, workers)):
         return None
     if now_ms - min(created_ms, default=now_ms) < MAX_START_MS:
         return None
-    return Verdict(Reason.WORKER_FAILED, f"no worker is ready: {cause or 'check that it can reach the broker'}")
+    return Verdict(
+        Reason.WORKER_FAILED, f"no worker is ready: {cause or 'check that it can reach the broker'}"
+    )
 
 
 def _container_failure(container: Live, now_ms: int) -> str:
@@ -51,7 +58,9 @@ def _container_failure(container: Live, now_ms: int) -> str:
     is_recent = now_ms - (conditions.parse_ms(ended.get("finishedAt")) or 0) < _RECENT_CRASH_MS
     if ended.get("exitCode") and (is_recent or not container.get("ready")):
         output = " ".join(ended.get("message", "").split())[-_MAX_OUTPUT:]
-        return f"container {container['name']} {pods.describe_exit(ended)}" + (f": {output}" if output else "")
+        return f"container {container['name']} {pods.describe_exit(ended)}" + (
+            f": {output}" if output else ""
+        )
     if waiting.get("reason") == "CrashLoopBackOff":
         return f"container {container['name']} keeps exiting; run a command that waits for jobs"
     return ""
@@ -70,27 +79,39 @@ def build(
     Args:
         resource: The pool.
         deployment: Its Deployment, if it exists.
-        demand: The latest demand, or None if the broker did not report it or the pool is the managed one.
+        demand: The latest demand, or None if the broker did not report it or the pool is the
+            managed one.
         problem: What keeps the pool from working, if anything.
         waiting_for: Why a worker that has not failed is not ready yet, if that is known.
         now_ms: The current time.
     """
-    desired, ready = deployment["spec"]["replicas"] if deployment else 0, pods.ready_replicas(deployment)
+    desired, ready = (
+        deployment["spec"]["replicas"] if deployment else 0,
+        pods.ready_replicas(deployment),
+    )
     status = view.with_conditions(resource, _conditions(deployment, problem, waiting_for), now_ms)
     status = {name: value for name, value in status.items() if name not in ("demand", "activeJobs")}
     status |= {"replicas": desired, "readyReplicas": ready, "workers": f"{ready}/{desired}"}
-    return status if demand is None else status | {"demand": demand.total, "activeJobs": demand.active}
+    return (
+        status if demand is None else status | {"demand": demand.total, "activeJobs": demand.active}
+    )
 
 
-def _conditions(deployment: Live | None, problem: Verdict | None, waiting_for: str) -> tuple[DesiredCondition, ...]:
+def _conditions(
+    deployment: Live | None, problem: Verdict | None, waiting_for: str
+) -> tuple[DesiredCondition, ...]:
     if problem is not None:
         if problem.reason in STALLED:
             return conditions.stalled(Condition.READY, problem.reason, problem.message)
-        return conditions.waiting(DesiredCondition(Condition.READY, Status.FALSE, problem.reason, problem.message))
+        return conditions.waiting(
+            DesiredCondition(Condition.READY, Status.FALSE, problem.reason, problem.message)
+        )
     assert deployment is not None
     if not deployment["spec"]["replicas"]:
         message = "the pool has no replicas until a job needs one"
-        return conditions.settled(DesiredCondition(Condition.READY, Status.TRUE, Reason.IDLE, message))
+        return conditions.settled(
+            DesiredCondition(Condition.READY, Status.TRUE, Reason.IDLE, message)
+        )
     if not pods.ready_replicas(deployment):
         message = waiting_for or "waiting for a worker to start"
         starting = DesiredCondition(Condition.READY, Status.FALSE, Reason.STARTING, message)

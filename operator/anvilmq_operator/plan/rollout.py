@@ -17,21 +17,25 @@ from anvilmq_operator.render.names import IMAGE
 def requested_image(workload: Live) -> str:
     """Return the image that the operator gave a broker's Deployment or StatefulSet.
 
-    It is recorded in an annotation, because an admission webhook can rewrite the image in the pod template.
+    It is recorded in an annotation, because an admission webhook can rewrite the image in the pod
+    template.
     """
     if requested := (workload["metadata"].get("annotations") or {}).get(IMAGE):
         return str(requested)
-    # Earlier releases did not annotate a StatefulSet. Find the container by name, because a webhook may add others.
+    # Earlier releases did not annotate a StatefulSet. Find the container by name, because a webhook
+    # may add others.
     containers = workload["spec"]["template"]["spec"]["containers"]
-    return next((str(container["image"]) for container in containers if container["name"] == "broker"), "")
+    return next(
+        (str(container["image"]) for container in containers if container["name"] == "broker"), ""
+    )
 
 
 def image_generation(deployment: Live | None, image: str) -> int:
     """Return the value of the GENERATION environment variable for a Deployment that is to run `image`.
 
-    It tells replicas with incompatible builds which of them was deployed later. It starts at 1, and each change of
-    image adds 1, even a rollback. The Broker's `metadata.generation` would not do: it would restart the pods on every
-    edit, and would miss an upgrade of the default image.
+    It tells replicas with incompatible builds which of them was deployed later. It starts at 1, and
+    each change of image adds 1, even a rollback. The Broker's `metadata.generation` would not do:
+    it would restart the pods on every edit, and would miss an upgrade of the default image.
     """
     if deployment is None:
         return 1
@@ -49,7 +53,14 @@ def unready_pod(deployment: Live, replicas: Sequence[dict[str, Any]]) -> dict[st
     if not active or not _current_status(deployment).get("updatedReplicas"):
         return None
     active.sort(key=lambda pod: pod["metadata"]["creationTimestamp"])
-    return next((pod for pod in active if _revision(pod) == _revision(active[-1]) and not pods.pod_is_ready(pod)), None)
+    return next(
+        (
+            pod
+            for pod in active
+            if _revision(pod) == _revision(active[-1]) and not pods.pod_is_ready(pod)
+        ),
+        None,
+    )
 
 
 def is_complete(workload: Live) -> bool:
@@ -58,7 +69,9 @@ def is_complete(workload: Live) -> bool:
     desired = workload["spec"]["replicas"]
     if status.get("observedGeneration") != workload["metadata"]["generation"]:
         return False
-    return all(status.get(name, 0) == desired for name in ("replicas", "updatedReplicas", "readyReplicas"))
+    return all(
+        status.get(name, 0) == desired for name in ("replicas", "updatedReplicas", "readyReplicas")
+    )
 
 
 def creation_error(deployment: Live) -> str:
@@ -69,23 +82,38 @@ def creation_error(deployment: Live) -> str:
 def progress(deployment: Live, cause: str) -> DesiredCondition | None:
     """Return the Reconciling condition, or None if all replicas are up to date and ready."""
     status, desired = _current_status(deployment), deployment["spec"]["replicas"]
-    total, updated, ready = (status.get(name, 0) for name in ("replicas", "updatedReplicas", "readyReplicas"))
+    total, updated, ready = (
+        status.get(name, 0) for name in ("replicas", "updatedReplicas", "readyReplicas")
+    )
     if status and total == updated == ready == desired:
         return None
     counts = f"{updated} updated and {pods.ready_replicas(deployment)} ready of {desired} desired replicas"
     message = f"{counts}; {cause}" if cause else counts
     if _condition(deployment, "Progressing").get("reason") == "ProgressDeadlineExceeded":
-        return conditions.reconciling(active=False, reason=Reason.DEADLINE_EXCEEDED, message=message)
+        return conditions.reconciling(
+            active=False, reason=Reason.DEADLINE_EXCEEDED, message=message
+        )
     return conditions.reconciling(active=True, reason=Reason.ROLLING_OUT, message=message)
 
 
 def _current_status(deployment: Live) -> Live:
     status = deployment.get("status") or {}
-    return status if status.get("observedGeneration") == deployment["metadata"].get("generation") else {}
+    return (
+        status
+        if status.get("observedGeneration") == deployment["metadata"].get("generation")
+        else {}
+    )
 
 
 def _condition(deployment: Live, type: str) -> Live:
-    return next((item for item in _current_status(deployment).get("conditions") or () if item["type"] == type), {})
+    return next(
+        (
+            item
+            for item in _current_status(deployment).get("conditions") or ()
+            if item["type"] == type
+        ),
+        {},
+    )
 
 
 def _revision(pod: Live) -> str:

@@ -55,14 +55,20 @@ class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     completion_time: str = ""
 
 
-def decide(resource: model.Resource, broker: BrokerView, template: TemplateView, now_ms: int) -> Step:
+def decide(
+    resource: model.Resource, broker: BrokerView, template: TemplateView, now_ms: int
+) -> Step:
     """Choose the next action for a FlowRun that is not being deleted.
 
-    `status.submitTime` is written before the run is submitted. If it is set but there is no flow ID, the outcome is
-    unknown, and the submission is repeated. That is safe only for RECEIPT_MS, while the broker can deduplicate it.
+    `status.submitTime` is written before the run is submitted. If it is set but there is no flow
+    ID, the outcome is unknown, and the submission is repeated. That is safe only for RECEIPT_MS,
+    while the broker can deduplicate it.
     """
     if is_finished(resource):
-        return Step(status=_add_missing_stalled_condition(resource, now_ms), expires_ms=_expires_ms(resource))
+        return Step(
+            status=_add_missing_stalled_condition(resource, now_ms),
+            expires_ms=_expires_ms(resource),
+        )
     if resource.is_paused:
         # `is_unfinished` keeps Helm and Flux from treating the paused run as a success.
         return Step(status=view.paused_status(resource, now_ms, is_unfinished=True))
@@ -76,7 +82,8 @@ def decide(resource: model.Resource, broker: BrokerView, template: TemplateView,
         return Step(status=finished(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
     obstacle = view.broker_obstacle(broker)
     if obstacle is None and submitted_ms is None:
-        # Check the template only before the first submission. After that, the flow may already exist.
+        # Check the template only before the first submission. After that, the flow may already
+        # exist.
         if (step := _await_version(resource, template, now_ms)) is not None:
             return step
         obstacle = view.template_obstacle(template)
@@ -109,18 +116,25 @@ def _await_version(resource: model.Resource, template: TemplateView, now_ms: int
     if template.exists and template.version == required and not template.is_stuck:
         # The operator or the broker has been down, and the template is about to be applied.
         return Step(status=status)
-    message = f"waited {timeout_s} seconds for {problem}; apply that version, then create a new FlowRun"
+    message = (
+        f"waited {timeout_s} seconds for {problem}; apply that version, then create a new FlowRun"
+    )
     return Step(status=finished(resource, Reason.VERSION_NOT_APPLIED, message, now_ms))
 
 
 def may_run_previous_release(resource: model.Resource, template: TemplateView) -> bool:
     """Return whether a FlowRun without a version is created before its release has updated the template."""
-    return view.is_early_hook(resource) and not (template.is_early_hook or "version" in resource.spec["templateRef"])
+    return view.is_early_hook(resource) and not (
+        template.is_early_hook or "version" in resource.spec["templateRef"]
+    )
 
 
 def is_finished(resource: model.Resource) -> bool:
     """Return whether the FlowRun has a terminal status."""
-    return conditions.find(resource.status, Condition.SUCCEEDED).get("status") in (Status.TRUE, Status.FALSE)
+    return conditions.find(resource.status, Condition.SUCCEEDED).get("status") in (
+        Status.TRUE,
+        Status.FALSE,
+    )
 
 
 def can_be_retried(resource: model.Resource) -> bool:
@@ -129,7 +143,9 @@ def can_be_retried(resource: model.Resource) -> bool:
     return bool(flow_id(resource)) and reason in _TERMINAL_REASONS.values()
 
 
-def is_outdated(reason: str, completion_time: str, summary: flow_service_pb2.FlowSummary | None) -> bool:
+def is_outdated(
+    reason: str, completion_time: str, summary: flow_service_pb2.FlowSummary | None
+) -> bool:
     """Return whether a flow has been retried since it ended with this reason at this time."""
     if summary is None:
         return False
@@ -142,7 +158,9 @@ def is_outdated(reason: str, completion_time: str, summary: flow_service_pb2.Flo
 def was_retried(resource: model.Resource, summary: flow_service_pb2.FlowSummary | None) -> bool:
     """Return whether the status of a finished FlowRun predates a retry of its flow."""
     reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
-    return can_be_retried(resource) and is_outdated(reason, resource.status.get("completionTime", ""), summary)
+    return can_be_retried(resource) and is_outdated(
+        reason, resource.status.get("completionTime", ""), summary
+    )
 
 
 def flow_id(resource: model.Resource) -> str:
@@ -158,15 +176,22 @@ def needs_cancellation(resource: model.Resource) -> bool:
 def deletion_deadline_ms(resource: model.Resource, now_ms: int) -> int:
     """Return the time at which a deleted FlowRun stops waiting for its flow."""
     cleanup_ms = conditions.parse_ms(resource.status.get("cleanupDeadline")) or 0
-    return max((conditions.parse_ms(resource.deleted) or now_ms) + FINALIZE_TIMEOUT_MS, cleanup_ms + _CLEANUP_MARGIN_MS)
+    return max(
+        (conditions.parse_ms(resource.deleted) or now_ms) + FINALIZE_TIMEOUT_MS,
+        cleanup_ms + _CLEANUP_MARGIN_MS,
+    )
 
 
 def recreated_by(resource: model.Resource) -> str:
     """Return the name of the tool that would recreate the FlowRun after its deletion, or an empty string."""
     if resource.annotations.keys() & {"argocd.argoproj.io/hook", "helm.sh/hook"}:
         return ""  # A hook is meant to run again.
-    # Argo CD can also track resources by a label that other tools set too, so check its field manager instead.
-    if "argocd.argoproj.io/tracking-id" in resource.annotations or "argocd-controller" in resource.managers:
+    # Argo CD can also track resources by a label that other tools set too, so check its field
+    # manager instead.
+    if (
+        "argocd.argoproj.io/tracking-id" in resource.annotations
+        or "argocd-controller" in resource.managers
+    ):
         return "Argo CD"
     if resource.labels.keys() & {"kustomize.toolkit.fluxcd.io/name", "helm.toolkit.fluxcd.io/name"}:
         return "Flux"
@@ -181,7 +206,12 @@ def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dic
 
 def behind(resource: model.Resource, earlier: str, now_ms: int) -> dict[str, Any]:
     """Build the Pending status of a FlowRun that waits for the FlowRun named `earlier` to be submitted first."""
-    return _open(resource, Reason.PENDING, f"waiting for the earlier FlowRun {earlier} to be submitted", now_ms)
+    return _open(
+        resource,
+        Reason.PENDING,
+        f"waiting for the earlier FlowRun {earlier} to be submitted",
+        now_ms,
+    )
 
 
 def submitted(resource: model.Resource, id: str, now_ms: int) -> dict[str, Any]:
@@ -211,11 +241,15 @@ def deleting(resource: model.Resource, message: str, now_ms: int) -> dict[str, A
     return view.with_conditions(resource, (note,), now_ms)
 
 
-def cleaning_up(resource: model.Resource, root: flow_service_pb2.FlowTree, now_ms: int) -> dict[str, Any]:
+def cleaning_up(
+    resource: model.Resource, root: flow_service_pb2.FlowTree, now_ms: int
+) -> dict[str, Any]:
     """Build the status of a deleted FlowRun that is waiting for its flow's clean-up."""
     message = f"waiting for the flow's clean-up; to skip it, run: kubectl anvilmq flow cancel {root.job.job_id} --force"
     limit_ms = _time_limit_ms(root)
-    return deleting(resource, message, now_ms) | ({"cleanupDeadline": conditions.rfc3339(limit_ms)} if limit_ms else {})
+    return deleting(resource, message, now_ms) | (
+        {"cleanupDeadline": conditions.rfc3339(limit_ms)} if limit_ms else {}
+    )
 
 
 def stopping(resource: model.Resource, pods: list[dict[str, Any]], now_ms: int) -> dict[str, Any]:
@@ -232,7 +266,12 @@ def _time_limit_ms(node: flow_service_pb2.FlowTree) -> int:
     """Return the latest time limit among the unfinished graphs at and below a node, or 0 if they have none."""
     if node.job.finished_at_ms:
         return 0
-    return max([node.job.expires_at_ms if node.step.finally_timeout_ms else 0, *map(_time_limit_ms, node.children)])
+    return max(
+        [
+            node.job.expires_at_ms if node.step.finally_timeout_ms else 0,
+            *map(_time_limit_ms, node.children),
+        ]
+    )
 
 
 def denied(resource: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
@@ -243,7 +282,9 @@ def denied(resource: model.Resource, message: str, now_ms: int) -> dict[str, Any
 
 def recovered(resource: model.Resource, now_ms: int) -> dict[str, Any]:
     """Build the status that clears `denied`."""
-    return view.with_conditions(resource, (conditions.reconciling(active=False, reason=Reason.DONE),), now_ms)
+    return view.with_conditions(
+        resource, (conditions.reconciling(active=False, reason=Reason.DONE),), now_ms
+    )
 
 
 def record(resource: model.Resource) -> str | None:
@@ -251,7 +292,9 @@ def record(resource: model.Resource) -> str | None:
     if is_finished(resource):
         main = conditions.find(resource.status, Condition.SUCCEEDED)
         completed = resource.status.get("completionTime", "")
-        current = Record(resource.key.name, flow_id(resource), Reason(main["reason"]), main["message"], completed)
+        current = Record(
+            resource.key.name, flow_id(resource), Reason(main["reason"]), main["message"], completed
+        )
     elif flow_id(resource):
         current = Record(resource.key.name, flow_id(resource))
     else:
@@ -269,23 +312,36 @@ def polled(
 ) -> dict[str, Any]:
     """Build the status from a poll result. `summary` is None if the flow does not exist in the broker."""
     if summary is None:
-        return finished(resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms)
+        return finished(
+            resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms
+        )
     fields = _status_fields(summary) | ({"steps": steps} if steps else {})
     if (reason := _TERMINAL_REASONS.get(summary.state)) is None:
         return _open(resource, Reason.RUNNING, blocker, now_ms) | fields
-    message = summary.finish_message or types_pb2.FinishReason.Name(summary.finish_reason).removeprefix(
-        "FINISH_REASON_"
-    )
+    message = summary.finish_message or types_pb2.FinishReason.Name(
+        summary.finish_reason
+    ).removeprefix("FINISH_REASON_")
     finished_at = summary.finished_at_ms or now_ms
-    return finished(resource, reason, "" if reason is Reason.SUCCEEDED else message, now_ms, finished_at) | fields
+    return (
+        finished(
+            resource, reason, "" if reason is Reason.SUCCEEDED else message, now_ms, finished_at
+        )
+        | fields
+    )
 
 
 def finished(
-    resource: model.Resource, reason: Reason, message: str, now_ms: int, finished_ms: int | None = None
+    resource: model.Resource,
+    reason: Reason,
+    message: str,
+    now_ms: int,
+    finished_ms: int | None = None,
 ) -> dict[str, Any]:
     """Build a terminal status."""
     if reason is Reason.SUCCEEDED:
-        desired = conditions.settled(DesiredCondition(Condition.SUCCEEDED, Status.TRUE, reason, message))
+        desired = conditions.settled(
+            DesiredCondition(Condition.SUCCEEDED, Status.TRUE, reason, message)
+        )
     else:
         # Helm and Flux ignore the Succeeded condition. Only Stalled makes them report a failure.
         desired = conditions.stalled(Condition.SUCCEEDED, reason, message)
@@ -297,7 +353,9 @@ def finished(
 def progress(counts: types_pb2.JobCounts) -> str:
     """Format the finished and total job counts, such as "3/7"."""
     done = counts.completed + counts.failed + counts.cancelled
-    return f"{done}/{done + counts.waiting + counts.delayed + counts.active + counts.waiting_children}"
+    return (
+        f"{done}/{done + counts.waiting + counts.delayed + counts.active + counts.waiting_children}"
+    )
 
 
 _TERMINAL_REASONS: Final = {
@@ -326,7 +384,11 @@ def _status_after_cluster_restore(resource: model.Resource, now_ms: int) -> dict
         return None  # This is a renamed copy of another FlowRun, so it must run again.
     if earlier.outcome is not None and earlier.outcome in {Reason.SUCCEEDED, *UNSUCCESSFUL}:
         status = finished(
-            resource, earlier.outcome, earlier.message, now_ms, conditions.parse_ms(earlier.completion_time)
+            resource,
+            earlier.outcome,
+            earlier.message,
+            now_ms,
+            conditions.parse_ms(earlier.completion_time),
         )
         return status | ({"flowId": earlier.flow_id} if earlier.flow_id else {})
     return submitted(resource, earlier.flow_id, now_ms) if earlier.flow_id else None
@@ -338,7 +400,9 @@ def _add_missing_stalled_condition(resource: model.Resource, now_ms: int) -> dic
     Returns None if the run did not fail, or already has the condition.
     """
     outcome = conditions.find(resource.status, Condition.SUCCEEDED)
-    if outcome["reason"] not in UNSUCCESSFUL or conditions.is_true(resource.status, Condition.STALLED):
+    if outcome["reason"] not in UNSUCCESSFUL or conditions.is_true(
+        resource.status, Condition.STALLED
+    ):
         return None
     desired = conditions.stalled(Condition.SUCCEEDED, Reason(outcome["reason"]), outcome["message"])
     return view.with_conditions(resource, desired, now_ms)
@@ -352,11 +416,15 @@ def _open(resource: model.Resource, reason: Reason, message: str, now_ms: int) -
 
 def _status_fields(summary: flow_service_pb2.FlowSummary) -> dict[str, Any]:
     fields = {"progress": progress(summary.counts)}
-    return fields | ({"startTime": conditions.rfc3339(summary.started_at_ms)} if summary.started_at_ms else {})
+    return fields | (
+        {"startTime": conditions.rfc3339(summary.started_at_ms)} if summary.started_at_ms else {}
+    )
 
 
 def _without_submission(status: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in status.items() if name not in ("submitTime", "templateHash")}
+    return {
+        name: value for name, value in status.items() if name not in ("submitTime", "templateHash")
+    }
 
 
 def _expires_ms(resource: model.Resource) -> int | None:

@@ -25,7 +25,11 @@ _RESULTS: Final = {
 def last_run(run: types_pb2.LastRun) -> dict[str, str] | None:
     """Return a template's `lastRun`. It is not a condition, because a failed run does not make the template unhealthy."""
     result = _RESULTS.get(run.state)
-    return {"result": result, "completionTime": conditions.rfc3339(run.finished_at_ms)} if result else None
+    return (
+        {"result": result, "completionTime": conditions.rfc3339(run.finished_at_ms)}
+        if result
+        else None
+    )
 
 
 def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
@@ -39,7 +43,9 @@ def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
 
 def with_problem(status: dict[str, Any]) -> dict[str, Any]:
     """Return a scheduler's status with the `problem` field that its conditions imply."""
-    ready, health = (conditions.find(status, kind) for kind in (Condition.READY, Condition.RUNS_HEALTHY))
+    ready, health = (
+        conditions.find(status, kind) for kind in (Condition.READY, Condition.RUNS_HEALTHY)
+    )
     is_healthy = health.get("reason") in (Reason.RUN_SUCCEEDED, Reason.NO_RESULT)
     source = ready if ready.get("status") == Status.FALSE else {} if is_healthy else health
     problem = " ".join(source.get("message", "").split())
@@ -53,8 +59,14 @@ def outage(lost_node: str, *, is_shown: bool) -> DesiredCondition | None:
     """Build RunsHealthy for a broker that is down. A lost node is always shown, because it needs an administrator."""
     if not (lost_node or is_shown):
         return None
-    message = view.lost_node_remedy(lost_node) if lost_node else "no run can start while the Broker is not ready"
-    return DesiredCondition(Condition.RUNS_HEALTHY, Status.UNKNOWN, Reason.BROKER_NOT_READY, message)
+    message = (
+        view.lost_node_remedy(lost_node)
+        if lost_node
+        else "no run can start while the Broker is not ready"
+    )
+    return DesiredCondition(
+        Condition.RUNS_HEALTHY, Status.UNKNOWN, Reason.BROKER_NOT_READY, message
+    )
 
 
 def overdue(at_ms: int, *, is_overdue: bool) -> DesiredCondition:
@@ -66,7 +78,10 @@ def overdue(at_ms: int, *, is_overdue: bool) -> DesiredCondition:
 
 
 def condition(
-    health: types_pb2.RunHealth, blocker: Verdict | None, hazard: Verdict | None = None, slot_wait: str = ""
+    health: types_pb2.RunHealth,
+    blocker: Verdict | None,
+    hazard: Verdict | None = None,
+    slot_wait: str = "",
 ) -> DesiredCondition:
     """Build the RunsHealthy condition. A `hazard` threatens the next run, and is shown unless a run is in trouble."""
     detail = f": {health.last_message}" if health.last_message else ""
@@ -80,7 +95,11 @@ def condition(
     elif health.last_result == types_pb2.JOB_STATE_FAILED:
         outcome = Status.FALSE, Reason.RUN_FAILED, f"the last run failed{detail}{also_waiting}"
     elif health.overdue:
-        outcome = Status.FALSE, Reason.OVERDUE, overdue(health.overdue_at_ms, is_overdue=True).message + also_waiting
+        outcome = (
+            Status.FALSE,
+            Reason.OVERDUE,
+            overdue(health.overdue_at_ms, is_overdue=True).message + also_waiting,
+        )
     elif hazard is not None:
         outcome = Status.FALSE, hazard.reason, hazard.message + also_waiting
     elif slot_wait:

@@ -25,8 +25,14 @@ class Scaler:
 
     def replicas(self, spec: PoolSpec, demand: Demand | None, now_ms: float) -> int:
         """Record the demand and return the size of the pool. Unknown demand keeps the size unchanged."""
-        needed = max(self._needed_at_ms) if demand is None else math.ceil(demand.total / spec.concurrency)
+        needed = (
+            max(self._needed_at_ms)
+            if demand is None
+            else math.ceil(demand.total / spec.concurrency)
+        )
         since_ms = now_ms - spec.replicas.scale_down_seconds * 1_000
-        self._needed_at_ms = {count: at_ms for count, at_ms in self._needed_at_ms.items() if at_ms > since_ms}
+        self._needed_at_ms = {
+            count: at_ms for count, at_ms in self._needed_at_ms.items() if at_ms > since_ms
+        }
         self._needed_at_ms[spec.replicas.clamp(needed)] = now_ms
         return spec.replicas.clamp(max(self._needed_at_ms))

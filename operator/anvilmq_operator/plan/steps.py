@@ -35,16 +35,22 @@ def awaited_signal(steps: Statuses, flow_id: str) -> str:
     """Tell the user how to continue a flow that is waiting for a signal, or return an empty string."""
     name = next((step["name"] for step in steps if step["state"] == _STATES["awaiting_signal"]), "")
     return (
-        name and f"step {name} is waiting for its signal; send it with: kubectl anvilmq flow approve {flow_id} {name}"
+        name
+        and f"step {name} is waiting for its signal; send it with: kubectl anvilmq flow approve {flow_id} {name}"
     )
 
 
-def awaited_slot(root: flow_service_pb2.FlowTree, name_holder: Callable[[str], str] | None = None) -> str:
+def awaited_slot(
+    root: flow_service_pb2.FlowTree, name_holder: Callable[[str], str] | None = None
+) -> str:
     """Describe the wait of a run, or else of one of its steps, for a concurrency slot. Return "" if none is waiting.
 
-    `name_holder` turns the ID of the run that holds the slot into a name to show, or into "" if it has none.
+    `name_holder` turns the ID of the run that holds the slot into a name to show, or into "" if it
+    has none.
     """
-    jobs = {"the run": root.job} | {f"step {child.job.node_key}": child.job for child in root.children}
+    jobs = {"the run": root.job} | {
+        f"step {child.job.node_key}": child.job for child in root.children
+    }
     for subject, job in jobs.items():
         if flow_steps.awaits_slot(job):
             holder = name_holder(job.wait.holder_job_id) if name_holder else ""

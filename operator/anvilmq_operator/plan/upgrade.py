@@ -1,11 +1,12 @@
 """Paces the move of the Brokers to a new default image. The operator's DESIGN.md describes these rules.
 
-Each Broker gets the image in a turn, in which it is backed up and restarted. One Broker goes first. Once a turn has
-succeeded, the image is proven, and `Policy.limit` Brokers take their turns at a time. With a limit of 0, they all go at
-once, without waiting for that proof.
+Each Broker gets the image in a turn, in which it is backed up and restarted. One Broker goes first.
+Once a turn has succeeded, the image is proven, and `Policy.limit` Brokers take their turns at a
+time. With a limit of 0, they all go at once, without waiting for that proof.
 
-A Broker is *pinned* if its `spec.image` is set, and *absent* if it cannot restart now, for example because it is paused.
-A *bystander* is an absent or unhealthy Broker. It could not prove the image, so it gets it without a turn.
+A Broker is *pinned* if its `spec.image` is set, and *absent* if it cannot restart now, for example
+because it is paused. A *bystander* is an absent or unhealthy Broker. It could not prove the image,
+so it gets it without a turn.
 """
 
 from __future__ import annotations
@@ -44,7 +45,8 @@ class Member(msgspec.Struct, frozen=True):
         image: The image of its workload, or an empty string for a new Broker.
         pinned_image: The value of `spec.image`.
         was_pinned: Whether `spec.image` was set at its last reconciliation.
-        is_healthy: Whether it is ready and not stalled, so that a failure would be the image's fault.
+        is_healthy: Whether it is ready and not stalled, so that a failure would be the image's
+            fault.
         is_absent: Whether it cannot restart now, for example because it is paused or suspended.
         is_needed: Whether a resource in its namespace needs a newer broker.
         has_new_volume: Whether its volume was replaced after it got its image.
@@ -76,7 +78,8 @@ class Progress(msgspec.Struct, frozen=True):
         is_proven: Whether some Broker's turn has succeeded.
         is_stopped: Whether failed turns keep any other from starting.
         next_turns: The namespaces whose turn can start now.
-        bystanders: The namespaces that get the image now without a turn, because they could not prove it.
+        bystanders: The namespaces that get the image now without a turn, because they could not
+            prove it.
         is_proof_awaited: Whether some Broker is waiting for the first success.
     """
 
@@ -104,22 +107,34 @@ def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progre
     is_proven = any(_phase(member, policy) is Phase.SUCCEEDED for member in started)
     unfinished = [member for member in started if _phase(member, policy) is not Phase.SUCCEEDED]
     if is_proven:
-        # A Broker that is now absent, or pinned to another image, gives up its place. It must not do so before the image
-        # is proven, or pinning a failed Broker to its old image would pass the bad image on to the next Broker.
-        unfinished = [member for member in unfinished if not member.is_absent and _wants_default_image(member, policy)]
+        # A Broker that is now absent, or pinned to another image, gives up its place. It must not
+        # do so before the image is proven, or pinning a failed Broker to its old image would pass
+        # the bad image on to the next Broker.
+        unfinished = [
+            member
+            for member in unfinished
+            if not member.is_absent and _wants_default_image(member, policy)
+        ]
     failed = [member for member in unfinished if has_failed(member, policy, now_ms)]
 
     waiting = [member for member in members if is_waiting(member, policy)]
-    # A Broker that failed with an earlier image does not wait for a place, because this image may fix it.
-    retries = {member.namespace for member in waiting if _failed_before(member) and not member.is_absent}
+    # A Broker that failed with an earlier image does not wait for a place, because this image may
+    # fix it.
+    retries = {
+        member.namespace for member in waiting if _failed_before(member) and not member.is_absent
+    }
     others = [member for member in waiting if member.namespace not in retries]
     eligible = [member for member in others if member.is_healthy and not member.is_absent]
     # A Broker goes first if its upgrade is needed by a resource in its namespace.
     eligible.sort(key=lambda member: (not member.is_needed, member.namespace))
-    bystanders = {member.namespace for member in others if member.is_absent or not member.is_healthy}
+    bystanders = {
+        member.namespace for member in others if member.is_absent or not member.is_healthy
+    }
 
     if policy.limit == 0:
-        places = len(members) + 1  # There is no limit, so even the failure of every Broker leaves a place.
+        places = (
+            len(members) + 1
+        )  # There is no limit, so even the failure of every Broker leaves a place.
     elif is_proven:
         places = policy.limit
     else:
@@ -133,10 +148,14 @@ def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progre
         bystanders = set()
     is_stopped = len(failed) >= places and len(failed) == len(unfinished)
     is_proof_awaited = bool(waiting) and is_proof_required
-    return Progress(is_proven, is_stopped, frozenset(next_turns), frozenset(bystanders), is_proof_awaited)
+    return Progress(
+        is_proven, is_stopped, frozenset(next_turns), frozenset(bystanders), is_proof_awaited
+    )
 
 
-def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_running: bool) -> Decision:
+def decide(
+    member: Member, state: Progress, policy: Policy, now_ms: int, *, is_running: bool
+) -> Decision:
     """Return the image that one Broker should have now, and the new state of its turn.
 
     `is_running` is true if every replica runs `member.image` and responds.
@@ -149,22 +168,28 @@ def decide(member: Member, state: Progress, policy: Policy, now_ms: int, *, is_r
     # From here on, a pinned image is the default image.
     is_newly_pinned_to_default = bool(member.pinned_image) and phase is None
     if is_outdated and (is_newly_unpinned or is_newly_pinned_to_default):
-        # An edit of spec.image takes effect at once. It counts as a turn, which lets a user choose the first Broker.
+        # An edit of spec.image takes effect at once. It counts as a turn, which lets a user choose
+        # the first Broker.
         can_prove = member.is_healthy and not member.is_absent
-        return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms) if can_prove else None)
+        return Decision(
+            policy.image, _enter(Phase.BACKING_UP, policy, now_ms) if can_prove else None
+        )
     if phase is not None:
         # The turn has started. It succeeds once the Broker runs the image, with one exception.
         # A replaced volume, as after a restore, does not show that the image can open existing
         # data, so it cannot give the first success that other Brokers are waiting for.
         would_be_false_proof = member.has_new_volume and state.is_proof_awaited
         has_succeeded = is_running and not is_outdated and not would_be_false_proof
-        return Decision(policy.image, _advance_turn(member, policy, now_ms, has_succeeded=has_succeeded))
+        return Decision(
+            policy.image, _advance_turn(member, policy, now_ms, has_succeeded=has_succeeded)
+        )
     if not is_outdated or member.namespace in state.bystanders:
         return Decision(policy.image)
     if member.namespace in state.next_turns:
         return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms))
-    # The Broker keeps its image and waits. A failed earlier turn is kept, because it entitles the Broker to a retry.
-    # A successful one is dropped, or a rollback to its image would count as already proven.
+    # The Broker keeps its image and waits. A failed earlier turn is kept, because it entitles the
+    # Broker to a retry. A successful one is dropped, or a rollback to its image would count as
+    # already proven.
     return Decision(member.image, member.turn if _failed_before(member) else None)
 
 
@@ -178,12 +203,16 @@ def after_backup(turn: Turn | None, policy: Policy, now_ms: int) -> Turn | None:
 def set_aside(member: Member) -> Member:
     """Mark a Broker as unable to restart now. A turn that is still backing up has changed nothing, and is dropped."""
     is_untouched = member.turn is not None and member.turn.phase is Phase.BACKING_UP
-    return msgspec.structs.replace(member, is_absent=True, turn=None if is_untouched else member.turn)
+    return msgspec.structs.replace(
+        member, is_absent=True, turn=None if is_untouched else member.turn
+    )
 
 
 def is_waiting(member: Member, policy: Policy) -> bool:
     """Return whether an unpinned Broker is still on another image, and its turn has not started."""
-    return _is_outdated(member, policy) and not member.pinned_image and _phase(member, policy) is None
+    return (
+        _is_outdated(member, policy) and not member.pinned_image and _phase(member, policy) is None
+    )
 
 
 def is_in_turn(member: Member, policy: Policy) -> bool:
@@ -202,7 +231,9 @@ def has_failed(member: Member, policy: Policy, now_ms: int) -> bool:
     return _phase(member, policy) is Phase.FAILED
 
 
-def condition(member: Member, image: str, state: Progress, policy: Policy, *, is_backing_up: bool) -> DesiredCondition:
+def condition(
+    member: Member, image: str, state: Progress, policy: Policy, *, is_backing_up: bool
+) -> DesiredCondition:
     """Build the UpToDate condition of a Broker that is given `image`. It never names another tenant's namespace."""
     phase = _phase(member, policy)
     if phase is Phase.FAILED:
@@ -213,17 +244,23 @@ def condition(member: Member, image: str, state: Progress, policy: Policy, *, is
             message += ", so no other broker is upgraded"
         return _outdated(Reason.UPGRADE_FAILED, message)
     if is_backing_up:
-        return _outdated(Reason.BACKING_UP, "the broker is being backed up before its image changes")
+        return _outdated(
+            Reason.BACKING_UP, "the broker is being backed up before its image changes"
+        )
     if phase is Phase.RESTARTING:
         return _outdated(Reason.UPGRADING, f"the broker is restarting with {policy.image}")
     if member.pinned_image:
-        return DesiredCondition(Condition.UP_TO_DATE, Status.TRUE, Reason.PINNED, "spec.image selects the image")
+        return DesiredCondition(
+            Condition.UP_TO_DATE, Status.TRUE, Reason.PINNED, "spec.image selects the image"
+        )
     if image == policy.image:
         return DesiredCondition(Condition.UP_TO_DATE, Status.TRUE, Reason.CURRENT)
     if state.is_stopped:
         message = f"the upgrade to {policy.image} has stopped after a failure elsewhere; this broker keeps its image"
         return _outdated(Reason.UPGRADE_STOPPED, message)
-    return _outdated(Reason.AWAITING_TURN, f"the broker keeps its image until its turn to get {policy.image}")
+    return _outdated(
+        Reason.AWAITING_TURN, f"the broker keeps its image until its turn to get {policy.image}"
+    )
 
 
 def _outdated(reason: Reason, message: str) -> DesiredCondition:
@@ -251,7 +288,8 @@ def _is_outdated(member: Member, policy: Policy) -> bool:
 def _failed_before(member: Member) -> bool:
     """Return whether a Broker's turn for an earlier image failed or never finished restarting.
 
-    This does not check the turn's image, so call it only for a Broker that has had no turn for the current one.
+    This does not check the turn's image, so call it only for a Broker that has had no turn for the
+    current one.
     """
     return member.turn is not None and member.turn.phase in (Phase.RESTARTING, Phase.FAILED)
 
@@ -270,7 +308,9 @@ def _enter(phase: Phase, policy: Policy, now_ms: int) -> Turn:
     return Turn(policy.image, phase, conditions.rfc3339(now_ms))
 
 
-def _advance_turn(member: Member, policy: Policy, now_ms: int, *, has_succeeded: bool) -> Turn | None:
+def _advance_turn(
+    member: Member, policy: Policy, now_ms: int, *, has_succeeded: bool
+) -> Turn | None:
     """Move a started turn to Succeeded, or to Failed if it is overdue, or else leave it as it is.
 
     `has_succeeded` means that the Broker runs the default image, which can happen after a failure.
@@ -282,11 +322,14 @@ def _advance_turn(member: Member, policy: Policy, now_ms: int, *, has_succeeded:
     return member.turn
 
 
-def _turn_after_pinning(member: Member, state: Progress, policy: Policy, now_ms: int) -> Turn | None:
+def _turn_after_pinning(
+    member: Member, state: Progress, policy: Policy, now_ms: int
+) -> Turn | None:
     """Return the turn to keep for a Broker that its user has pinned to an image other than the default.
 
-    A success is kept, because it proves the default image. A failure is kept while the others are waiting for that
-    proof, so that the next Broker does not get an image that may be bad. None drops the turn.
+    A success is kept, because it proves the default image. A failure is kept while the others are
+    waiting for that proof, so that the next Broker does not get an image that may be bad. None
+    drops the turn.
     """
     phase = _phase(member, policy)
     if phase is Phase.SUCCEEDED:

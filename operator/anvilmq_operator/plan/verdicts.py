@@ -49,7 +49,10 @@ def from_error(error: errors.AnvilError) -> Verdict:
     """Translate a failed call. Unrecognized errors are treated as a temporary broker outage."""
     reason = _BY_REASON.get(error.reason) if isinstance(error, errors.CallError) else None
     if reason is None:
-        reason = next((mapped for kind, mapped in _BY_CLASS if isinstance(error, kind)), Reason.BROKER_NOT_READY)
+        reason = next(
+            (mapped for kind, mapped in _BY_CLASS if isinstance(error, kind)),
+            Reason.BROKER_NOT_READY,
+        )
     return Verdict(reason, _message(error))
 
 

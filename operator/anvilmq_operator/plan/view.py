@@ -97,7 +97,10 @@ def lost_node_remedy(node: str) -> str:
 
 def _failed_to_suspend(broker: model.Resource) -> bool:
     condition = conditions.find(broker.status, Condition.SUSPENDED)
-    return (condition.get("status"), condition.get("observedGeneration")) == (Status.FALSE, broker.generation)
+    return (condition.get("status"), condition.get("observedGeneration")) == (
+        Status.FALSE,
+        broker.generation,
+    )
 
 
 def template_view(template: model.Resource) -> TemplateView:
@@ -141,8 +144,12 @@ def _concurrency_limit_key(template: model.Resource) -> tuple[str, str] | None:
 
 def is_early_hook(resource: model.Resource) -> bool:
     """Return whether Argo CD or Helm applies the resource before the ordinary resources of its release."""
-    hooks = ",".join(resource.annotations.get(name, "") for name in ("argocd.argoproj.io/hook", "helm.sh/hook"))
-    return any(hook.strip() in ("PreSync", "pre-install", "pre-upgrade") for hook in hooks.split(","))
+    hooks = ",".join(
+        resource.annotations.get(name, "") for name in ("argocd.argoproj.io/hook", "helm.sh/hook")
+    )
+    return any(
+        hook.strip() in ("PreSync", "pre-install", "pre-upgrade") for hook in hooks.split(",")
+    )
 
 
 def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
@@ -156,18 +163,26 @@ def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
                 "the namespace has no Broker; the operator will create one unless the namespace is terminating",
             )
         case BrokerState.SUSPENDED:
-            return Reason.BROKER_SUSPENDED, "the Broker is suspended; set its spec.suspend to false to resume"
+            return (
+                Reason.BROKER_SUSPENDED,
+                "the Broker is suspended; set its spec.suspend to false to resume",
+            )
         case BrokerState.NOT_READY if view.lost_node:
             return Reason.BROKER_NOT_READY, lost_node_remedy(view.lost_node)
         case BrokerState.NOT_READY:
-            return Reason.BROKER_NOT_READY, "the Broker is not ready; see kubectl describe broker default"
+            return (
+                Reason.BROKER_NOT_READY,
+                "the Broker is not ready; see kubectl describe broker default",
+            )
     return None
 
 
 def unless_upgrading(verdict: Verdict, broker: BrokerView) -> Verdict:
     """Turn BrokerTooOld into a wait if the broker is about to be upgraded."""
     if verdict.reason is Reason.BROKER_TOO_OLD and broker.awaits_upgrade:
-        return Verdict(Reason.BROKER_UPGRADING, "this needs a newer broker, so the broker's upgrade comes next")
+        return Verdict(
+            Reason.BROKER_UPGRADING, "this needs a newer broker, so the broker's upgrade comes next"
+        )
     return verdict
 
 
@@ -177,7 +192,10 @@ def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
         return None
     if not view.exists:
         return Reason.TEMPLATE_NOT_READY, f"FlowTemplate {view.name} does not exist"
-    return Reason.TEMPLATE_NOT_READY, f"FlowTemplate {view.name} {view.problem}; see kubectl describe flowtemplate"
+    return (
+        Reason.TEMPLATE_NOT_READY,
+        f"FlowTemplate {view.name} {view.problem}; see kubectl describe flowtemplate",
+    )
 
 
 def suspended(resource: model.Resource) -> DesiredCondition:
@@ -188,11 +206,15 @@ def suspended(resource: model.Resource) -> DesiredCondition:
 
 def still_suspended(resource: model.Resource) -> DesiredCondition:
     """Build the Suspended condition of a resource whose latest spec has not taken effect."""
-    was_suspended = conditions.reason_of(resource.status, Condition.SUSPENDED) == Reason.SPEC_SUSPENDED
+    was_suspended = (
+        conditions.reason_of(resource.status, Condition.SUSPENDED) == Reason.SPEC_SUSPENDED
+    )
     return conditions.suspended(Reason.SPEC_SUSPENDED if was_suspended else Reason.ACTIVE)
 
 
-def paused_status(resource: model.Resource, now_ms: int, *, is_unfinished: bool = False) -> dict[str, Any]:
+def paused_status(
+    resource: model.Resource, now_ms: int, *, is_unfinished: bool = False
+) -> dict[str, Any]:
     """Return the current status, marked as paused."""
     note = conditions.reconciling(
         active=is_unfinished,
@@ -203,7 +225,11 @@ def paused_status(resource: model.Resource, now_ms: int, *, is_unfinished: bool 
 
 
 def with_conditions(
-    resource: model.Resource, desired: tuple[DesiredCondition, ...], now_ms: int, *, seen: bool = True
+    resource: model.Resource,
+    desired: tuple[DesiredCondition, ...],
+    now_ms: int,
+    *,
+    seen: bool = True,
 ) -> dict[str, Any]:
     """Return a copy of the status with the conditions merged in. If `seen` is true, update observedGeneration."""
     status = {name: value for name, value in resource.status.items() if name != "kopf"}

@@ -12,7 +12,9 @@ from anvilmq_operator.render.names import Names
 Manifest = dict[str, Any]
 
 
-def common(names: Names, broker: EffectiveBroker, tokens: t.Tokens, ca: str | None) -> list[Manifest]:
+def common(
+    names: Names, broker: EffectiveBroker, tokens: t.Tokens, ca: str | None
+) -> list[Manifest]:
     """Render the manifests that a Broker needs on any store. `ca` is the PEM certificate for clients."""
     manifests = [
         network.account(names, broker),

@@ -1,7 +1,7 @@
 """Renders the parts of the broker's pod that `spec.backup` controls.
 
-The Secrets and the claims have reserved names. Otherwise, permission to edit a Broker, which includes choosing its image,
-would give access to every Secret and volume in the namespace.
+The Secrets and the claims have reserved names. Otherwise, permission to edit a Broker, which
+includes choosing its image, would give access to every Secret and volume in the namespace.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ def settings(backup: Backup | None) -> dict[str, str]:
         # Given only a directory, the broker restores the newest backup in it.
         file_name = "" if backup.restore_from == "latest" else backup.restore_from
         values["ANVILMQ_RESTORE_FROM"] = f"{source}/{file_name}"
-        # A hold keeps the restored jobs from running until a user resumes the broker. A broker that is too old for this
-        # setting rejects it, which is safer than running them at once.
+        # A hold keeps the restored jobs from running until a user resumes the broker. A broker that
+        # is too old for this setting rejects it, which is safer than running them at once.
         values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.restore_hold else ""
     if backup.s3:
         values |= {"AWS_ENDPOINT_URL": backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}
@@ -80,5 +80,12 @@ def volumes(backup: Backup | None) -> list[dict[str, Any]]:
     """Return the volumes to back up to and to restore from, if there are any."""
     if backup is None:
         return []
-    claims = {"backups": backup.claim_name, "restore": backup.restore_source and backup.restore_source.claim_name}
-    return [{"name": name, "persistentVolumeClaim": {"claimName": claim}} for name, claim in claims.items() if claim]
+    claims = {
+        "backups": backup.claim_name,
+        "restore": backup.restore_source and backup.restore_source.claim_name,
+    }
+    return [
+        {"name": name, "persistentVolumeClaim": {"claimName": claim}}
+        for name, claim in claims.items()
+        if claim
+    ]

@@ -19,7 +19,9 @@ _ADMIN_PATH: Final = pod.secret_path("admin")
 _TLS_PATH: Final = pod.secret_path("tls")
 
 
-def template(names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, Any]) -> dict[str, Any]:
+def template(
+    names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, Any]
+) -> dict[str, Any]:
     """Render the pod template. `extra_secrets` are additional Secret volumes to mount."""
     secrets = [*_secret_volumes(broker), *backup.secret_volumes(broker.spec.backup), *extra_secrets]
     mounts = [
@@ -52,8 +54,11 @@ def template(names: n.Names, broker: EffectiveBroker, *extra_secrets: dict[str, 
     )
     metadata = pod.metadata(broker, "broker")
     if annotations := broker.spec.service_account.annotations:
-        # Replace the pod when the ServiceAccount's annotations change, because webhooks read them only at its creation.
-        pod.annotate(metadata, f"{model.GROUP}/service-account-hash", parts.fingerprint(annotations))
+        # Replace the pod when the ServiceAccount's annotations change, because webhooks read them
+        # only at its creation.
+        pod.annotate(
+            metadata, f"{model.GROUP}/service-account-hash", parts.fingerprint(annotations)
+        )
     return {"metadata": metadata, "spec": pod.spec(broker, container, volumes)}
 
 

@@ -12,7 +12,10 @@ from anvilmq_operator.render import network, pod
 
 _COMPONENT: Final = "dashboard"
 _SELECTOR: Final = {**n.SELECTOR, n.COMPONENT: _COMPONENT}
-_DEFAULT_RESOURCES: Final = {"requests": {"cpu": "50m", "memory": "96Mi"}, "limits": {"memory": "256Mi"}}
+_DEFAULT_RESOURCES: Final = {
+    "requests": {"cpu": "50m", "memory": "96Mi"},
+    "limits": {"memory": "256Mi"},
+}
 _CA_HASH: Final = f"{model.GROUP}/ca-hash"
 
 
@@ -21,7 +24,13 @@ def objects(names: n.Names, broker: EffectiveBroker, ca: str | None) -> list[dic
     if not broker.spec.dashboard.enabled:
         return []
     metadata = names.metadata(n.DASHBOARD, labels={**n.LABELS, **_SELECTOR})
-    port = {"name": "http", "port": n.DASHBOARD_PORT, "protocol": "TCP", "targetPort": "http", "appProtocol": "http"}
+    port = {
+        "name": "http",
+        "port": n.DASHBOARD_PORT,
+        "protocol": "TCP",
+        "targetPort": "http",
+        "appProtocol": "http",
+    }
     service = {"type": "ClusterIP", "selector": _SELECTOR, "ports": [port]}
     deployment = {
         # Sessions are kept in memory, so there is only one replica.
@@ -60,20 +69,31 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
         # Replace the pod when the CA changes, because open channels do not reload it.
         pod.annotate(metadata, _CA_HASH, parts.fingerprint(ca))
     if broker.spec.backup and broker.spec.backup.s3:
-        # The dashboard shares the broker's ServiceAccount, but must not get its credentials for the backups.
+        # The dashboard shares the broker's ServiceAccount, but must not get its credentials for the
+        # backups.
         pod.annotate(metadata, "eks.amazonaws.com/skip-containers", _COMPONENT)
     volumes += [
         pod.secret_volume(f"group-{index}", item.secret_name, "token")
         for index, item in enumerate(options.group_tokens)
     ]
     service = names.dashboard_host
-    hosts = (n.DASHBOARD, service.removesuffix(".svc"), service, f"{service}.cluster.local", *options.allowed_hosts)
+    hosts = (
+        n.DASHBOARD,
+        service.removesuffix(".svc"),
+        service,
+        f"{service}.cluster.local",
+        *options.allowed_hosts,
+    )
     container = pod.container(
         broker,
         _COMPONENT,
         pod.secret_mounts(volumes),
         command=["anvilmq", "dashboard"],
-        args=["--host=::", f"--port={n.DASHBOARD_PORT}", *(f"--allowed-host={host}" for host in hosts)],
+        args=[
+            "--host=::",
+            f"--port={n.DASHBOARD_PORT}",
+            *(f"--allowed-host={host}" for host in hosts),
+        ],
         env=parts.env(settings),
         ports=[{"name": "http", "containerPort": n.DASHBOARD_PORT, "protocol": "TCP"}],
         readinessProbe=pod.probe("/healthz", period=5, failures=3),

@@ -18,10 +18,15 @@ _LINK_FILES: Final = {
     "ANVILMQ_LINK_KEY_FILE": "tls.key",
     "ANVILMQ_LINK_CA_FILE": "ca.crt",
 }
-_POD_FIELDS: Final = {"ANVILMQ_ADVERTISE_HOST": "status.podIP", "ANVILMQ_REPLICA_NAME": "metadata.name"}
+_POD_FIELDS: Final = {
+    "ANVILMQ_ADVERTISE_HOST": "status.podIP",
+    "ANVILMQ_REPLICA_NAME": "metadata.name",
+}
 
 
-def objects(names: n.Names, broker: EffectiveBroker, link: Mapping[str, str], generation: int) -> list[dict[str, Any]]:
+def objects(
+    names: n.Names, broker: EffectiveBroker, link: Mapping[str, str], generation: int
+) -> list[dict[str, Any]]:
     """Render the manifests. `link` holds the certificates for connections between replicas."""
     secret = {
         "apiVersion": "v1",
@@ -35,7 +40,8 @@ def objects(names: n.Names, broker: EffectiveBroker, link: Mapping[str, str], ge
 
 
 def _deployment(names: n.Names, broker: EffectiveBroker, generation: int) -> dict[str, Any]:
-    # Stop a replica before its replacement is ready only if that still leaves a leader and a standby.
+    # Stop a replica before its replacement is ready only if that still leaves a leader and a
+    # standby.
     update = {"maxSurge": 1, "maxUnavailable": 1 if broker.spec.replicas >= 3 else 0}
     return {
         "apiVersion": "apps/v1",
@@ -56,7 +62,8 @@ def _template(names: n.Names, broker: EffectiveBroker, generation: int) -> dict[
     assert database is not None
     link = pod.secret_volume("link", n.LINK, *_LINK_FILES.values())
     template = broker_pod.template(names, broker, link, *postgres.volumes(database))
-    # The Cluster Autoscaler keeps a node that has a pod with an emptyDir volume, unless the pod lists that volume.
+    # The Cluster Autoscaler keeps a node that has a pod with an emptyDir volume, unless the pod
+    # lists that volume.
     scratch = [volume["name"] for volume in template["spec"]["volumes"] if "emptyDir" in volume]
     pod.annotate(template["metadata"], _EVICTABLE_VOLUMES, ",".join(scratch))
     pod.leave_lost_nodes(template["spec"])
@@ -73,25 +80,36 @@ def _template(names: n.Names, broker: EffectiveBroker, generation: int) -> dict[
             **_same_revision(),
         }
     ]
-    # Zones use anti-affinity, because the scheduler ignores all spread constraints on a node that lacks a zone label.
-    zones = {"weight": 100, "podAffinityTerm": {"topologyKey": "topology.kubernetes.io/zone", **_same_revision()}}
+    # Zones use anti-affinity, because the scheduler ignores all spread constraints on a node that
+    # lacks a zone label.
+    zones = {
+        "weight": 100,
+        "podAffinityTerm": {"topologyKey": "topology.kubernetes.io/zone", **_same_revision()},
+    }
     anti_affinity = {"preferredDuringSchedulingIgnoredDuringExecution": [zones]}
     template["spec"]["affinity"] = {"podAntiAffinity": anti_affinity, **(broker.pod.affinity or {})}
     return template
 
 
 def _same_revision() -> dict[str, Any]:
-    return {"labelSelector": {"matchLabels": dict(n.SELECTOR)}, "matchLabelKeys": ["pod-template-hash"]}
+    return {
+        "labelSelector": {"matchLabels": dict(n.SELECTOR)},
+        "matchLabelKeys": ["pod-template-hash"],
+    }
 
 
 def _replica_env(generation: int) -> list[dict[str, Any]]:
     """Return the environment variables for the link, which is the TLS connection between replicas.
 
-    `generation` numbers the rollout, so that newer replicas can take over from an incompatible leader.
+    `generation` numbers the rollout, so that newer replicas can take over from an incompatible
+    leader.
     """
     values = {name: f"{pod.secret_path('link')}/{file}" for name, file in _LINK_FILES.items()}
     values |= {"ANVILMQ_LINK_ADDRESS": f"[::]:{n.LINK_PORT}", GENERATION: str(generation)}
-    fields = [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in _POD_FIELDS.items()]
+    fields = [
+        {"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}
+        for name, path in _POD_FIELDS.items()
+    ]
     return [*parts.env(values), *fields]
 
 

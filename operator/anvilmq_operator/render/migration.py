@@ -1,7 +1,7 @@
 """Renders the pod that moves a Broker's data between stores.
 
-It is a plain pod rather than a Job so that its name is fixed. RBAC can then let the operator read this pod's log, which
-shows the progress, and no other pod's.
+It is a plain pod rather than a Job so that its name is fixed. RBAC can then let the operator read
+this pod's log, which shows the progress, and no other pod's.
 """
 
 from __future__ import annotations
@@ -32,8 +32,13 @@ def migration_pod(names: n.Names, broker: EffectiveBroker, *, check: bool) -> di
     else:
         volumes.append({"name": "data", "persistentVolumeClaim": {"claimName": n.CLAIM}})
         mounts.append(broker_pod.DATA_MOUNT)
-    settings = broker_pod.settings(names, broker) | {"ANVILMQ_LOG_FORMAT": "json", "ANVILMQ_LOG_LEVEL": "info"}
-    container = pod.container(broker, CONTAINER, mounts, args=args, env=[*parts.env(settings), *postgres.env(database)])
+    settings = broker_pod.settings(names, broker) | {
+        "ANVILMQ_LOG_FORMAT": "json",
+        "ANVILMQ_LOG_LEVEL": "info",
+    }
+    container = pod.container(
+        broker, CONTAINER, mounts, args=args, env=[*parts.env(settings), *postgres.env(database)]
+    )
     # Each restart reads the Secret again, so a corrected password takes effect by itself.
     spec = pod.auxiliary_spec(broker, container, volumes) | {
         "restartPolicy": "OnFailure",
@@ -42,4 +47,9 @@ def migration_pod(names: n.Names, broker: EffectiveBroker, *, check: bool) -> di
     metadata = pod.metadata(broker, "migration")
     # A pod's spec is immutable, so the operator replaces the pod when this hash changes.
     metadata.setdefault("annotations", {})[REVISION] = parts.fingerprint(spec)
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": names.metadata(n.MIGRATION, **metadata), "spec": spec}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": names.metadata(n.MIGRATION, **metadata),
+        "spec": spec,
+    }

@@ -60,7 +60,9 @@ class Names(msgspec.Struct, frozen=True):
         """Return the URL that clients connect to."""
         return f"{'anvilmqs' if tls else 'anvilmq'}://{self.host}:{GRPC_PORT}"
 
-    def metadata(self, name: str, labels: Mapping[str, str] = LABELS, **more: Any) -> dict[str, Any]:
+    def metadata(
+        self, name: str, labels: Mapping[str, str] = LABELS, **more: Any
+    ) -> dict[str, Any]:
         """Build the metadata for an object that the Broker owns. The Broker's own labels are not copied."""
         return {
             "name": name,

@@ -13,7 +13,9 @@ def account(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
     return {
         "apiVersion": "v1",
         "kind": "ServiceAccount",
-        "metadata": names.metadata(n.NAME, annotations=dict(broker.spec.service_account.annotations)),
+        "metadata": names.metadata(
+            n.NAME, annotations=dict(broker.spec.service_account.annotations)
+        ),
         "automountServiceAccountToken": False,
     }
 
@@ -50,15 +52,24 @@ def headless(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
 def _grpc_port(broker: EffectiveBroker) -> dict[str, Any]:
     # Without appProtocol, a service mesh infers plaintext HTTP/2 from the port's name.
     protocol = "tls" if broker.spec.tls.enabled else "kubernetes.io/h2c"
-    return {"name": "grpc", "port": n.GRPC_PORT, "protocol": "TCP", "targetPort": "grpc", "appProtocol": protocol}
+    return {
+        "name": "grpc",
+        "port": n.GRPC_PORT,
+        "protocol": "TCP",
+        "targetPort": "grpc",
+        "appProtocol": protocol,
+    }
 
 
 def policy(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
     """Render a NetworkPolicy that allows the namespace's pods, the operator and the peers in the spec."""
     desired = broker.spec.network_policy
     operator = {
-        # Both selectors must be in one peer, because a pod in any namespace could use the operator's label.
-        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": broker.operator_namespace}},
+        # Both selectors must be in one peer, because a pod in any namespace could use the
+        # operator's label.
+        "namespaceSelector": {
+            "matchLabels": {"kubernetes.io/metadata.name": broker.operator_namespace}
+        },
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": n.MANAGER}},
     }
     rules = [allow("grpc", {"podSelector": {}}, operator, *desired.from_)]
@@ -66,7 +77,10 @@ def policy(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
         rules.append(allow("http", *desired.metrics_from))
     if broker.uses_postgres:
         # Replicas forward requests to the leader, and the operator reads each replica's status.
-        rules += [allow("link", {"podSelector": {"matchLabels": dict(n.SELECTOR)}}), allow("http", operator)]
+        rules += [
+            allow("link", {"podSelector": {"matchLabels": dict(n.SELECTOR)}}),
+            allow("http", operator),
+        ]
     return ingress_policy(names.metadata(n.NAME), n.SELECTOR, rules)
 
 
@@ -75,11 +89,17 @@ def allow(port: str, *peers: dict[str, Any]) -> dict[str, Any]:
     return {"from": list(peers), "ports": [{"port": port, "protocol": "TCP"}]}
 
 
-def ingress_policy(metadata: dict[str, Any], selector: dict[str, str], rules: list[dict[str, Any]]) -> dict[str, Any]:
+def ingress_policy(
+    metadata: dict[str, Any], selector: dict[str, str], rules: list[dict[str, Any]]
+) -> dict[str, Any]:
     """Render a NetworkPolicy that restricts incoming connections to the selected pods."""
     return {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
         "metadata": metadata,
-        "spec": {"podSelector": {"matchLabels": dict(selector)}, "policyTypes": ["Ingress"], "ingress": rules},
+        "spec": {
+            "podSelector": {"matchLabels": dict(selector)},
+            "policyTypes": ["Ingress"],
+            "ingress": rules,
+        },
     }

@@ -23,7 +23,9 @@ def metadata(broker: EffectiveBroker, component: str) -> dict[str, Any]:
     return result
 
 
-def spec(broker: EffectiveBroker, container: dict[str, Any], volumes: list[dict[str, Any]]) -> dict[str, Any]:
+def spec(
+    broker: EffectiveBroker, container: dict[str, Any], volumes: list[dict[str, Any]]
+) -> dict[str, Any]:
     """Render a pod spec that meets the restricted Pod Security Standard."""
     optional = {
         "nodeSelector": LINUX | (broker.pod.node_selector or {}),
@@ -35,7 +37,8 @@ def spec(broker: EffectiveBroker, container: dict[str, Any], volumes: list[dict[
     return {
         "serviceAccountName": n.NAME,
         "automountServiceAccountToken": False,
-        # Service links would inject variables such as ANVILMQ_PORT, which look like broker settings.
+        # Service links would inject variables such as ANVILMQ_PORT, which look like broker
+        # settings.
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": broker.grace_s,
         "securityContext": security(broker.pod.security_context),
@@ -45,10 +48,13 @@ def spec(broker: EffectiveBroker, container: dict[str, Any], volumes: list[dict[
     }
 
 
-def auxiliary_spec(broker: EffectiveBroker, container: dict[str, Any], volumes: list[dict[str, Any]]) -> dict[str, Any]:
+def auxiliary_spec(
+    broker: EffectiveBroker, container: dict[str, Any], volumes: list[dict[str, Any]]
+) -> dict[str, Any]:
     """Render the spec of a pod that runs beside the broker.
 
-    Only node affinity is inherited, because a rule that keeps replicas apart could leave no node for this pod.
+    Only node affinity is inherited, because a rule that keeps replicas apart could leave no node
+    for this pod.
     """
     result = spec(broker, container, volumes)
     if nodes := result.pop("affinity", {}).get("nodeAffinity"):
@@ -59,15 +65,23 @@ def auxiliary_spec(broker: EffectiveBroker, container: dict[str, Any], volumes: 
 def leave_lost_nodes(spec: dict[str, Any]) -> None:
     """Have Kubernetes replace the pod soon after its node is lost, instead of after five minutes.
 
-    This is only for pods that can safely overlap with their replacement. A user's toleration takes precedence.
+    This is only for pods that can safely overlap with their replacement. A user's toleration takes
+    precedence.
     """
     own = spec.get("tolerations") or []
-    covered = {item.get("key") or "" for item in own if item.get("effect") in (None, "", "NoExecute")}
+    covered = {
+        item.get("key") or "" for item in own if item.get("effect") in (None, "", "NoExecute")
+    }
     brief = {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": _LOST_NODE_S}
-    spec["tolerations"] = [*own, *({"key": key, **brief} for key in _LOST_NODE_TAINTS if not covered & {key, ""})]
+    spec["tolerations"] = [
+        *own,
+        *({"key": key, **brief} for key in _LOST_NODE_TAINTS if not covered & {key, ""}),
+    ]
 
 
-def container(broker: EffectiveBroker, name: str, mounts: list[dict[str, Any]], **fields: Any) -> dict[str, Any]:
+def container(
+    broker: EffectiveBroker, name: str, mounts: list[dict[str, Any]], **fields: Any
+) -> dict[str, Any]:
     """Render a container that runs the broker image, with additional Kubernetes `fields`."""
     optional = {"imagePullPolicy": broker.image_pull_policy, "resources": broker.resources}
     return {
@@ -94,7 +108,11 @@ def security(ids: dict[str, int] | None) -> dict[str, Any]:
 
 def container_security(*, read_only: bool) -> dict[str, Any]:
     """Render a container's security context."""
-    return {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": read_only, "capabilities": {"drop": ["ALL"]}}
+    return {
+        "allowPrivilegeEscalation": False,
+        "readOnlyRootFilesystem": read_only,
+        "capabilities": {"drop": ["ALL"]},
+    }
 
 
 def annotate(metadata: dict[str, Any], name: str, value: str) -> None:
@@ -125,4 +143,7 @@ def secret_path(name: str) -> str:
 
 def secret_mounts(volumes: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Render a read-only mount for each of the Secret volumes."""
-    return [{"name": item["name"], "mountPath": secret_path(item["name"]), "readOnly": True} for item in volumes]
+    return [
+        {"name": item["name"], "mountPath": secret_path(item["name"]), "readOnly": True}
+        for item in volumes
+    ]

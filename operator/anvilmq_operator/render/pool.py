@@ -62,7 +62,10 @@ def selector(pool: str) -> dict[str, str]:
 
 def is_up_to_date(worker: Mapping[str, Any], live_deployment: Mapping[str, Any]) -> bool:
     """Return whether a pod was created from the Deployment's current template."""
-    ours, theirs = (item["metadata"].get("annotations", {}) for item in (worker, live_deployment["spec"]["template"]))
+    ours, theirs = (
+        item["metadata"].get("annotations", {})
+        for item in (worker, live_deployment["spec"]["template"])
+    )
     return bool(ours.get(_TEMPLATE_HASH) == theirs.get(_TEMPLATE_HASH))
 
 
@@ -76,7 +79,9 @@ def permissions(pool: Pool, environment: Environment) -> list[dict[str, Any]]:
     metadata, api_group = _metadata(pool, environment), "rbac.authorization.k8s.io"
     binding = {
         "roleRef": {"apiGroup": api_group, "kind": environment.role_kind, "name": RUNNER_ROLE},
-        "subjects": [{"kind": "ServiceAccount", "name": metadata["name"], "namespace": pool.namespace}],
+        "subjects": [
+            {"kind": "ServiceAccount", "name": metadata["name"], "namespace": pool.namespace}
+        ],
     }
     return [
         {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata},
@@ -84,20 +89,29 @@ def permissions(pool: Pool, environment: Environment) -> list[dict[str, Any]]:
     ]
 
 
-def deployment(pool: Pool, spec: PoolSpec, environment: Environment, replicas: int) -> dict[str, Any]:
+def deployment(
+    pool: Pool, spec: PoolSpec, environment: Environment, replicas: int
+) -> dict[str, Any]:
     """Render the Deployment, with the user's `spec.podTemplate` merged over the generated pod. Raises Malformed."""
-    # A runner that runs its jobs in pods stops before its replacement starts. Otherwise, the new one could fill its
-    # slots with new jobs, and have no room to adopt the old one's running pods.
-    surge = {"maxSurge": 0, "maxUnavailable": 1} if spec.runs_pods else {"maxSurge": "25%", "maxUnavailable": 0}
+    # A runner that runs its jobs in pods stops before its replacement starts. Otherwise, the new
+    # one could fill its slots with new jobs, and have no room to adopt the old one's running pods.
+    surge = (
+        {"maxSurge": 0, "maxUnavailable": 1}
+        if spec.runs_pods
+        else {"maxSurge": "25%", "maxUnavailable": 0}
+    )
     template = _overlay(_template(pool, spec, environment), spec.pod_template)
     for name in ("labels", "annotations"):
         if not isinstance(template["metadata"].get(name, {}), dict):
             raise model.Malformed(f"spec.podTemplate.metadata.{name}: must be a map")
     template["metadata"]["labels"] |= selector(pool.name)
     if spec.handlers:
-        # Validate the user's tolerations, and then add short ones, so that a runner on a lost node is replaced soon.
+        # Validate the user's tolerations, and then add short ones, so that a runner on a lost node
+        # is replaced soon.
         try:
-            msgspec.convert(template["spec"].get("tolerations"), list[dict[str, str | int | None]] | None)
+            msgspec.convert(
+                template["spec"].get("tolerations"), list[dict[str, str | int | None]] | None
+            )
         except msgspec.ValidationError as error:
             raise model.Malformed(f"spec.podTemplate.spec.tolerations: {error}") from None
         pod.leave_lost_nodes(template["spec"])
@@ -147,10 +161,12 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
     volumes = [_secret_volume("token", spec.token_secret_name or n.BINDING, "token")]
     grace_s = _grace_s(spec)
     if spec.handlers and pool.is_managed(spec.handlers):
-        # The runner of the operator's own pool derives its queues from its handlers, and its total concurrency from
-        # its memory limit.
+        # The runner of the operator's own pool derives its queues from its handlers, and its total
+        # concurrency from its memory limit.
         limit = {"resourceFieldRef": {"resource": "limits.memory", "divisor": "1Mi"}}
-        spec = msgspec.structs.replace(spec, queues=(), env=(*spec.env, {"name": MEMORY_LIMIT, "valueFrom": limit}))
+        spec = msgspec.structs.replace(
+            spec, queues=(), env=(*spec.env, {"name": MEMORY_LIMIT, "valueFrom": limit})
+        )
     variables = {
         "ANVILMQ_URL": environment.url,
         # Unlike a variable, a file is updated when the token is rotated.
@@ -176,21 +192,28 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         "volumeMounts": pod.secret_mounts(volumes),
         "securityContext": pod.container_security(read_only=bool(spec.handlers)),
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        **({} if spec.command else _probes()),  # A custom command may not serve the health endpoints.
+        **(
+            {} if spec.command else _probes()
+        ),  # A custom command may not serve the health endpoints.
     }
     result = {
         **({"serviceAccountName": object_name(pool.name)} if spec.needs_account else {}),
         "automountServiceAccountToken": spec.needs_account,
         # Service links would inject variables such as ANVILMQ_PORT, which look like settings.
         "enableServiceLinks": False,
-        # As PID 1, a worker would ignore a SIGTERM that arrives before it has a handler. The kubelet sends only one, so
-        # a pod that is deleted while it starts would keep taking jobs for the whole grace period.
+        # As PID 1, a worker would ignore a SIGTERM that arrives before it has a handler. The
+        # kubelet sends only one, so a pod that is deleted while it starts would keep taking jobs
+        # for the whole grace period.
         "shareProcessNamespace": True,
         "terminationGracePeriodSeconds": grace_s + _EXIT_MARGIN_S,
         "securityContext": pod.security(environment.defaults.pod_template.security_context),
         "containers": [{key: value for key, value in container.items() if value}],
         "volumes": volumes,
-        **({"imagePullSecrets": [{"name": item.name} for item in pull_secrets]} if pull_secrets else {}),
+        **(
+            {"imagePullSecrets": [{"name": item.name} for item in pull_secrets]}
+            if pull_secrets
+            else {}
+        ),
     }
     if spec.handlers:
         result |= _placement(environment.runner)
@@ -234,14 +257,18 @@ def _worker(pool: Pool, spec: PoolSpec) -> dict[str, Any]:
 
 def _runner(spec: PoolSpec, environment: Environment) -> dict[str, Any]:
     if not environment.runner_image:
-        raise model.Malformed("spec.handlers: the operator has no runner image; start it with --runner-image")
+        raise model.Malformed(
+            "spec.handlers: the operator has no runner image; start it with --runner-image"
+        )
     # The chart sets Never for an unpublished image name, which a pool must not override.
     policy = environment.runner_image_pull_policy
     return {
         "image": environment.runner_image,
         "imagePullPolicy": policy if policy == "Never" else spec.image_pull_policy or policy,
         "command": ["python3", "-m", "anvilmq_operator.runner"],
-        "resources": (environment.runner.resources or _RUNNER_RESOURCES) if spec.resources is None else spec.resources,
+        "resources": (environment.runner.resources or _RUNNER_RESOURCES)
+        if spec.resources is None
+        else spec.resources,
     }
 
 
@@ -256,23 +283,29 @@ def _probes() -> dict[str, Any]:
 
 
 def _runner_config(pool: Pool, spec: PoolSpec) -> str:
-    # A managed runner that can reach Kubernetes reads its handlers from the pool, so that a change does not replace it.
+    # A managed runner that can reach Kubernetes reads its handlers from the pool, so that a change
+    # does not replace it.
     handlers = () if spec.needs_account and pool.is_managed(spec.handlers) else spec.handlers
     config = RunnerConfig(pool, spec.queues, spec.concurrency, handlers).encode()
     if len(config) > _MAX_CONFIG_BYTES:
-        raise model.Malformed("spec.handlers: the handlers are too large for one pool; split them into several pools")
+        raise model.Malformed(
+            "spec.handlers: the handlers are too large for one pool; split them into several pools"
+        )
     return config
 
 
 def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
     """Return the volumes for the runner's configuration, and for each Secret that its HTTP handlers use."""
     secrets = {name for item in spec.handlers if item.http for name in item.http.secrets}
-    # A handler's owner is the JobScheduler or FlowTemplate that defines it. Those resources share one runner, so a
-    # Secret that one of them lacks must not keep its pod from starting.
+    # A handler's owner is the JobScheduler or FlowTemplate that defines it. Those resources share
+    # one runner, so a Secret that one of them lacks must not keep its pod from starting.
     optional = {"optional": True} if any(item.owner for item in spec.handlers) else {}
     return [
         parts.annotation_volume("runner", _CONFIG, "config"),
-        *({"name": _headers_volume(name), "secret": {"secretName": name, **optional}} for name in sorted(secrets)),
+        *(
+            {"name": _headers_volume(name), "secret": {"secretName": name, **optional}}
+            for name in sorted(secrets)
+        ),
     ]
 
 
@@ -283,7 +316,10 @@ def _headers_volume(secret: str) -> str:
 
 def _secret_volume(name: str, secret: str, key: str) -> dict[str, Any]:
     # The file keeps its default mode, so that it stays readable if an overlay changes the user.
-    return {"name": f"anvilmq-{name}", "secret": {"secretName": secret, "items": [{"key": key, "path": key}]}}
+    return {
+        "name": f"anvilmq-{name}",
+        "secret": {"secretName": secret, "items": [{"key": key, "path": key}]},
+    }
 
 
 def _overlay(base: Any, patch: Any) -> Any:

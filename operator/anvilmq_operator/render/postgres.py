@@ -1,7 +1,8 @@
 """Renders the connection to PostgreSQL for the broker and migration pods.
 
-The pods read the Secrets directly, so the operator never sees the password. The CRD reserves a prefix for the Secrets'
-names. Otherwise, permission to edit a Broker would give access to every Secret in the namespace.
+The pods read the Secrets directly, so the operator never sees the password. The CRD reserves a
+prefix for the Secrets' names. Otherwise, permission to edit a Broker would give access to every
+Secret in the namespace.
 """
 
 from __future__ import annotations
@@ -28,4 +29,8 @@ def env(postgres: Postgres) -> list[dict[str, Any]]:
 
 def volumes(postgres: Postgres) -> list[dict[str, Any]]:
     """Render the volume for the server's CA certificate, if there is one."""
-    return [pod.secret_volume(CA_VOLUME, postgres.ca_secret_ref.name, "ca.crt")] if postgres.ca_secret_ref else []
+    return (
+        [pod.secret_volume(CA_VOLUME, postgres.ca_secret_ref.name, "ca.crt")]
+        if postgres.ca_secret_ref
+        else []
+    )

@@ -33,7 +33,10 @@ def stateful_set(names: n.Names, broker: EffectiveBroker, volume: Volume) -> dic
             "updateStrategy": {"type": "RollingUpdate"},
             "revisionHistoryLimit": 3,
             # Always retain the claim, so that deleting the StatefulSet cannot delete the data.
-            "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
+            "persistentVolumeClaimRetentionPolicy": {
+                "whenDeleted": "Retain",
+                "whenScaled": "Retain",
+            },
             "selector": {"matchLabels": dict(n.SELECTOR)},
             "template": broker_pod.template(names, broker),
             "volumeClaimTemplates": [claim_template(volume)],

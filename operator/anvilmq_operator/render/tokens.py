@@ -1,7 +1,8 @@
 """Renders a Broker's Secrets and rotates their tokens.
 
-The broker reads `tokens.yaml` from the `anvilmq-admin` Secret. A new token is added to that file first, and is
-published to clients only after the broker accepts it. The operator changes only its own tokens in the file.
+The broker reads `tokens.yaml` from the `anvilmq-admin` Secret. A new token is added to that file
+first, and is published to clients only after the broker accepts it. The operator changes only its
+own tokens in the file.
 """
 
 from __future__ import annotations
@@ -76,33 +77,49 @@ class Tokens(msgspec.Struct, frozen=True):
 
 
 def decide(
-    admin_secret: Mapping[str, Any] | None, binding_secret: Mapping[str, Any] | None, rotation: str, fresh: NewTokens
+    admin_secret: Mapping[str, Any] | None,
+    binding_secret: Mapping[str, Any] | None,
+    rotation: str,
+    fresh: NewTokens,
 ) -> Tokens:
     """Keep the existing tokens and fill in any missing ones.
 
-    `rotation` is the value of the Broker's rotate-token annotation. A new value adds new tokens. The previous tokens
-    remain valid until the next rotation.
+    `rotation` is the value of the Broker's rotate-token annotation. A new value adds new tokens.
+    The previous tokens remain valid until the next rotation.
 
     Raises:
-        TokensInvalid: The existing file is invalid, and replacing it would discard the user's entries.
+        TokensInvalid: The existing file is invalid, and replacing it would discard the user's
+            entries.
     """
     entries = _read(admin_secret)
     managed = {name: entry.token for name, entry in _managed(entries).items()}
-    published_admin, published_binding = decoded(admin_secret, "token"), decoded(binding_secret, "token")
+    published_admin, published_binding = (
+        decoded(admin_secret, "token"),
+        decoded(binding_secret, "token"),
+    )
     admin = managed.get(_ADMIN) or published_admin or fresh.admin
     binding = managed.get(_BINDING) or published_binding or fresh.binding
-    previous = {name: managed[name] for name in (_ADMIN + _PREVIOUS, _BINDING + _PREVIOUS) if name in managed}
-    last = ((admin_secret or {}).get("metadata") or {}).get("annotations", {}).get(model.ROTATED, "")
+    previous = {
+        name: managed[name]
+        for name in (_ADMIN + _PREVIOUS, _BINDING + _PREVIOUS)
+        if name in managed
+    }
+    last = (
+        ((admin_secret or {}).get("metadata") or {}).get("annotations", {}).get(model.ROTATED, "")
+    )
     if admin_secret is not None and rotation and rotation != last:
         previous = {_ADMIN + _PREVIOUS: admin, _BINDING + _PREVIOUS: binding}
         admin, binding = fresh.admin, fresh.binding
     rotated = rotation or last
     desired = {_ADMIN: admin, _BINDING: binding, **previous}
     desired |= {
-        _VIEWER + end: _viewer_token(desired[_ADMIN + end]) for end in ("", _PREVIOUS) if _ADMIN + end in desired
+        _VIEWER + end: _viewer_token(desired[_ADMIN + end])
+        for end in ("", _PREVIOUS)
+        if _ADMIN + end in desired
     }
     file = _updated_file(decoded(admin_secret, FILE), entries, desired)
-    # If the `anvilmq-binding` Secret is missing, no client can be locked out, so publish the new token immediately.
+    # If the `anvilmq-binding` Secret is missing, no client can be locked out, so publish the new
+    # token immediately.
     if published_binding and (binding != published_binding or admin != published_admin):
         return Tokens(file, published_admin or admin, published_binding, rotated, admin, binding)
     return Tokens(file, admin, binding, rotated)
@@ -111,7 +128,9 @@ def decide(
 def admin(names: n.Names, broker: EffectiveBroker, tokens: Tokens) -> dict[str, Any]:
     """Render the Secret that contains the admin token and the broker's token file. It is kept as long as the data."""
     rotated = {model.ROTATED: tokens.rotated} if tokens.rotated else {}
-    metadata = names.metadata(n.ADMIN, annotations={model.CONFIGURED: str(tokens.configured).lower(), **rotated})
+    metadata = names.metadata(
+        n.ADMIN, annotations={model.CONFIGURED: str(tokens.configured).lower(), **rotated}
+    )
     if broker.spec.storage.outlives_broker:
         del metadata["ownerReferences"]
     return {
@@ -130,7 +149,9 @@ def is_from_configured_broker(admin_secret: Mapping[str, Any] | None) -> bool:
     return is_kept and (metadata.get("annotations") or {}).get(model.CONFIGURED) == "true"
 
 
-def binding(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | None) -> dict[str, Any]:
+def binding(
+    names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | None
+) -> dict[str, Any]:
     """Render the Secret for applications, in the Service Binding format."""
     values = {
         "type": "anvilmq",
@@ -154,9 +175,13 @@ def binding(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | N
     }
 
 
-def viewer(names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | None) -> dict[str, Any]:
+def viewer(
+    names: n.Names, broker: EffectiveBroker, tokens: Tokens, ca: str | None
+) -> dict[str, Any]:
     """Render a Secret like the one for applications, but with a token that can only read."""
-    secret = binding(names, broker, msgspec.structs.replace(tokens, binding=_viewer_token(tokens.admin)), ca)
+    secret = binding(
+        names, broker, msgspec.structs.replace(tokens, binding=_viewer_token(tokens.admin)), ca
+    )
     return secret | {"metadata": names.metadata(n.VIEWER)}
 
 
@@ -184,13 +209,18 @@ def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) ->
     managed = {name: entry.token for name, entry in _managed(entries).items()}
     if managed == tokens:
         return text
-    if entries and all(name.startswith(_VIEWER) or managed.get(name) == token for name, token in tokens.items()):
+    if entries and all(
+        name.startswith(_VIEWER) or managed.get(name) == token for name, token in tokens.items()
+    ):
         added = [
-            Entry(name=name, token=tokens[name], scopes=[Grant("read")]) for name in sorted(tokens.keys() - managed)
+            Entry(name=name, token=tokens[name], scopes=[Grant("read")])
+            for name in sorted(tokens.keys() - managed)
         ]
         appended = f"{text.rstrip()}\n{tokens_file.dump(added)}"
         with contextlib.suppress(TokensInvalid):
-            if {name: entry.token for name, entry in _managed(tokens_file.parse(appended)).items()} == tokens:
+            if {
+                name: entry.token for name, entry in _managed(tokens_file.parse(appended)).items()
+            } == tokens:
                 return appended
     return _write(entries, tokens)
 
@@ -219,5 +249,9 @@ def _write(entries: list[Entry], tokens: Mapping[str, str]) -> str:
         updated.append(Entry(name=name, token=token, scopes=scopes))
     # A user may have replaced one of these tokens with its hash, and the broker rejects duplicates.
     digests = {entry.digest for entry in updated}
-    added = [entry for entry in entries if entry is not managed.get(entry.name) and entry.digest not in digests]
+    added = [
+        entry
+        for entry in entries
+        if entry is not managed.get(entry.name) and entry.digest not in digests
+    ]
     return tokens_file.dump(updated + added)

@@ -23,36 +23,63 @@ FIRST_USER: Final = f"{model.GROUP}/first-user"
 _NOT_COPIED: Final = (f"{model.GROUP}/", "kueue.x-k8s.io/")
 
 
-def owner(job: Mapping[str, Any], scope_id: str, workspace: Workspace, template: Mapping[str, Any]) -> dict[str, Any]:
+def owner(
+    job: Mapping[str, Any], scope_id: str, workspace: Workspace, template: Mapping[str, Any]
+) -> dict[str, Any]:
     """Render a Job that never has a pod. Deleting it deletes the claim, so the runner needs no right to delete claims.
 
-    It copies the labels and the pod of a step's `job`, in order to pass the same admission policies. The pod must
-    already mount the claim, because its containers can refer to that volume.
+    It copies the labels and the pod of a step's `job`, in order to pass the same admission
+    policies. The pod must already mount the claim, because its containers can refer to that volume.
     """
     pod = job["spec"]["template"]
     metadata = {
-        field: {key: value for key, value in pod["metadata"][field].items() if not key.startswith(_NOT_COPIED)}
+        field: {
+            key: value
+            for key, value in pod["metadata"][field].items()
+            if not key.startswith(_NOT_COPIED)
+        }
         for field in ("labels", "annotations")
     }
     labels = metadata["labels"] | {SCOPE: scope_id, KEEP_FAILED: str(workspace.keep_failed_seconds)}
     labels |= {key: value for key, value in job["metadata"]["labels"].items() if key == STORE_ID}
-    spec = {"suspend": True, "parallelism": 0, "completions": 1, "template": pod | {"metadata": metadata}}
-    return {"apiVersion": "batch/v1", "kind": "Job", "metadata": _metadata(scope_id, labels, template), "spec": spec}
+    spec = {
+        "suspend": True,
+        "parallelism": 0,
+        "completions": 1,
+        "template": pod | {"metadata": metadata},
+    }
+    return {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": _metadata(scope_id, labels, template),
+        "spec": spec,
+    }
 
 
 def claim(scope_id: str, workspace: Workspace, live_owner: Mapping[str, Any]) -> dict[str, Any]:
     """Render the claim."""
-    spec = {"accessModes": [workspace.access_mode], "resources": {"requests": {"storage": workspace.size}}}
+    spec = {
+        "accessModes": [workspace.access_mode],
+        "resources": {"requests": {"storage": workspace.size}},
+    }
     if workspace.storage_class_name is not None:
         spec["storageClassName"] = workspace.storage_class_name
-    labels = {key: value for key, value in live_owner["metadata"]["labels"].items() if key not in (CLAIM_UID, KEPT)}
+    labels = {
+        key: value
+        for key, value in live_owner["metadata"]["labels"].items()
+        if key not in (CLAIM_UID, KEPT)
+    }
     metadata = _metadata(scope_id, labels, live_owner)
     return {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
 
 
-def _metadata(scope_id: str, labels: Mapping[str, str], parent: Mapping[str, Any]) -> dict[str, Any]:
+def _metadata(
+    scope_id: str, labels: Mapping[str, str], parent: Mapping[str, Any]
+) -> dict[str, Any]:
     metadata = parent["metadata"]
-    reference = {key: parent[key] for key in ("apiVersion", "kind")} | {key: metadata[key] for key in ("name", "uid")}
+    reference = {key: parent[key] for key in ("apiVersion", "kind")} | {
+        key: metadata[key] for key in ("name", "uid")
+    }
     return {
         "name": name(scope_id),
         "namespace": metadata["namespace"],

@@ -42,8 +42,9 @@ _log = structlog.get_logger("anvilmq.runner")
 class Cleaner:
     """Cleans up the Kubernetes Jobs whose attempts have ended in the broker.
 
-    A sweep checks every Job that is not yet labelled as reported against the broker, so it also catches up after a
-    restart. To retire a finished Job is to add that label, or to delete the Job if its handler's history is full.
+    A sweep checks every Job that is not yet labelled as reported against the broker, so it also
+    catches up after a restart. To retire a finished Job is to add that label, or to delete the Job
+    if its handler's history is full.
     """
 
     def __init__(self, cluster: Cluster, app: Anvil, failures: Failures) -> None:
@@ -68,7 +69,8 @@ class Cleaner:
     async def retire(self) -> None:
         """Retire the Jobs that were passed to `retire_soon`, a batch at a time, until cancelled.
 
-        Their pods have succeeded, but each must wait until Kubernetes marks it as complete and its attempt has ended.
+        Their pods have succeeded, but each must wait until Kubernetes marks it as complete and its
+        attempt has ended.
         """
         while True:
             # Without a new success, the timeout rechecks the Jobs that are slow to complete.
@@ -138,7 +140,8 @@ class Cleaner:
     async def _apply_to_each(self, action: Callable[[Live], Awaitable[object]], jobs: Iterable[Live]) -> list[Live]:
         """Run an action on each Job's metadata concurrently, and return the Jobs for which its result is true.
 
-        A KubeError is logged and skips that Job. An AnvilError cancels the other actions and is raised.
+        A KubeError is logged and skips that Job. An AnvilError cancels the other actions and is
+        raised.
         """
         selected: list[Live] = []
 
@@ -162,7 +165,8 @@ class Cleaner:
     async def stop_ended(self, predecessors: Sequence[Predecessor], scheduler: str | None) -> list[Live]:
         """Delete the unfinished Jobs of predecessors whose attempts have ended, and return the pods to wait for.
 
-        The pods are listed separately, because they can outlive a Job or a pool that someone has deleted.
+        The pods are listed separately, because they can outlive a Job or a pool that someone has
+        deleted.
 
         Args:
             predecessors: The selectors of the pods that a new pod must not overlap with.
@@ -180,7 +184,8 @@ class Cleaner:
             for pod in await self._cluster.pods(selector):
                 if pod_status.is_finished(pod):
                     continue
-                # Always wait for the same job's pod. Wait for another job's only if it is terminating or should be.
+                # Always wait for the same job's pod. Wait for another job's only if it is
+                # terminating or should be.
                 if kind is Kind.OWN_JOB or pods.is_deleting(pod) or await self._has_ended(pod["metadata"]):
                     stopping.append(pod)
         return stopping
@@ -188,8 +193,9 @@ class Cleaner:
     async def _stop_jobs(self, selector: str, *, is_replaced: bool) -> None:
         """Delete the matching Jobs that are still active after their attempts ended in the broker.
 
-        Some Jobs, such as those from before a restore of the broker's data, are normally allowed to finish.
-        `is_replaced` means that the scheduler's concurrency policy is Replace, which deletes those too.
+        Some Jobs, such as those from before a restore of the broker's data, are normally allowed to
+        finish. `is_replaced` means that the scheduler's concurrency policy is Replace, which
+        deletes those too.
         """
         has_stopped_any = False
         for metadata in await self._cluster.jobs(selector, _UNREPORTED):
@@ -200,7 +206,8 @@ class Cleaner:
             if is_active_in_kubernetes:
                 has_stopped_any |= await self._stop(job, is_replaced=is_replaced)
         if has_stopped_any:
-            # The Job controller may have been creating a pod. Let it appear before the caller lists the pods.
+            # The Job controller may have been creating a pod. Let it appear before the caller lists
+            # the pods.
             await self._cluster.clock.sleep(_SETTLE_S)
 
     async def fetch(self, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
@@ -271,7 +278,8 @@ class Cleaner:
         name, labels, owners = metadata["name"], metadata["labels"], metadata.get("ownerReferences", ())
         if not owners and labels.get(POOL_LABEL) == MANAGED_POOL:
             return True  # Its owner was deleted with --cascade=orphan.
-        # The identity is read after the job, so that a restore between the two reads spares the pod.
+        # The identity is read after the job, so that a restore between the two reads spares the
+        # pod.
         if labels.get(render.STORE_ID) in (None, (await self.store_labels()).get(render.STORE_ID)):
             return False
         with contextlib.suppress(errors.NotFound, errors.InvalidArgument):
@@ -305,7 +313,8 @@ class Cleaner:
             jobs: The metadata of Jobs that have the same handler and outcome.
             handler: The value of their HANDLER_HASH label.
             outcome: Either "succeeded" or "failed".
-            limit: How many such Jobs to keep, as text from a label. Anything but a number means no limit.
+            limit: How many such Jobs to keep, as text from a label. Anything but a number means no
+                limit.
         """
 
         async def report(metadata: Live) -> None:
@@ -318,7 +327,8 @@ class Cleaner:
         kept, excess = _split_newest(jobs, int(limit)) if limit.isdecimal() else (jobs, [])
         await self._apply_to_each(report, kept)
         if limit.isdecimal():
-            # The history is read after the patches, so that the later of two concurrent batches sees both.
+            # The history is read after the patches, so that the later of two concurrent batches
+            # sees both.
             try:
                 async with self._cluster.cleanup_turns:
                     history = await self._cluster.jobs(f"{render.HANDLER_HASH}={handler},{render.OUTCOME}={outcome}")

@@ -48,15 +48,20 @@ _log = structlog.get_logger("anvilmq.runner")
 class Cluster:
     """The Kubernetes client and the state that all of a runner's attempts share.
 
-    Ordinary requests go through `kube`. Watches and logs use aiohttp, because `kube` would need a thread per stream.
+    Ordinary requests go through `kube`. Watches and logs use aiohttp, because `kube` would need a
+    thread per stream.
 
     Attributes:
-        cleanup_turns: Limits clean-up to as many pending requests as one queue has, so that neither starves the other.
+        cleanup_turns: Limits clean-up to as many pending requests as one queue has, so that neither
+            starves the other.
         clock: The runner's only source of time.
         handlers: The managed pool's handlers as of the last `read_pool`, by queue and job name.
-        followed_jobs: The Jobs that this runner's handlers are following, which a sweep does not clean up.
-        shared: A brief cache of reads. A method that takes `since` reuses a read that started after that time.
-        turns: Limits the pending requests of each queue's attempts, so that other queues never wait behind all of them.
+        followed_jobs: The Jobs that this runner's handlers are following, which a sweep does not
+            clean up.
+        shared: A brief cache of reads. A method that takes `since` reuses a read that started after
+            that time.
+        turns: Limits the pending requests of each queue's attempts, so that other queues never wait
+            behind all of them.
     """
 
     def __init__(self, pool: Pool, access: Access, kube: Kube, clock: Clock) -> None:
@@ -100,8 +105,8 @@ class Cluster:
     async def retry_until_available(self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
         """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
 
-        Every Kubernetes error is retried, even a 403, because an API server that is starting responds with 403 until it
-        has loaded its RBAC rules.
+        Every Kubernetes error is retried, even a 403, because an API server that is starting
+        responds with 403 until it has loaded its RBAC rules.
         """
         while True:
             try:
@@ -192,12 +197,14 @@ class Cluster:
     async def last_warning(self, subject: Live, since: float) -> str:
         """Return the message of the object's latest Event if that is a warning, or else an empty string.
 
-        One shared list shows which objects have warnings, so that only their Events need a request of their own.
+        One shared list shows which objects have warnings, so that only their Events need a request
+        of their own.
         """
 
         async def read() -> None:
             """Refresh the UIDs of the objects that have warnings, unless that was done too recently."""
-            # Kubernetes has no index or cache for Events, and a long loop leaves tens of thousands of them.
+            # Kubernetes has no index or cache for Events, and a long loop leaves tens of thousands
+            # of them.
             started_at = self.now()
             if started_at >= self._warnings_due_at:
                 listing = self.kube.list("Event", self.pool.namespace, field_selector=_START_WARNINGS)
@@ -205,7 +212,8 @@ class Cluster:
                     self._uids_with_warnings = {event["involvedObject"].get("uid", "") async for event in listing}
                 except KubeError as error:
                     _log.warning("events_not_read", error=str(error))
-                # The slower the list, the less often it is repeated, so that it takes about 5% of the time.
+                # The slower the list, the less often it is repeated, so that it takes about 5% of
+                # the time.
                 duration_s = self.now() - started_at
                 self._warnings_due_at = started_at + min(duration_s * 20, _MAX_WARNING_AGE_S)
 
@@ -240,7 +248,8 @@ class Cluster:
     def watch(self, kind: str, selectors: Mapping[str, str]) -> contextlib.AbstractAsyncContextManager[Any]:
         """Open a watch, which starts with an event for each object. Raises aiohttp.ClientError or TimeoutError."""
         prefix, plural, accept = _WATCHED[kind]
-        # Version 0 accepts the API server's cache as it is. On an old etcd, a quiet kind's cache never counts as fresh.
+        # Version 0 accepts the API server's cache as it is. On an old etcd, a quiet kind's cache
+        # never counts as fresh.
         query = {"watch": "true", "resourceVersion": "0", "timeoutSeconds": str(_WATCH_S), **selectors}
         return self._stream(f"{prefix}/namespaces/{self.pool.namespace}/{plural}", query, accept)
 

@@ -25,12 +25,13 @@ _MAX_CHILDREN: Final = 1_000
 async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since: float | None) -> set[str] | None:
     """Return the IDs of the jobs that a step depends on and whose pods may still be running.
 
-    Those are the jobs that started but that no worker completed. The dependencies of the loops and templates around
-    the step count too. Returns None if some cannot be read. Raises AnvilError.
+    Those are the jobs that started but that no worker completed. The dependencies of the loops and
+    templates around the step count too. Returns None if some cannot be read. Raises AnvilError.
 
     Args:
         nodes: The path from the flow's root down to the step.
-        since: Another attempt's read is reused if it started after this time. None demands a new read.
+        since: Another attempt's read is reused if it started after this time. None demands a new
+            read.
     """
     trees = [node.root for node in nodes]
     results = []
@@ -40,7 +41,8 @@ async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since:
                 continue
             key = ("dependencies", step.job.job_id, step.job.started_at_ms)
             read = partial(_read_dependencies, app, step, graph.job.job_id)
-            # The dependencies of a loop or a template cannot change until it restarts, so a read of any age will do.
+            # The dependencies of a loop or a template cannot change until it restarts, so a read of
+            # any age will do.
             is_loop_or_template = step.job.jobless
             read_since = -math.inf if is_loop_or_template else since
             results.append(await shared.read(key, read, since=read_since))
@@ -75,7 +77,8 @@ async def _read_dependencies(app: Anvil, step: FlowTree, graph_id: str) -> set[s
         return None
     results = []
     for sibling in siblings:
-        # The graph was read only down to its steps, so a step with children needs a read of its own.
+        # The graph was read only down to its steps, so a step with children needs a read of its
+        # own.
         subtree = await _read(app, sibling.job.job_id) if sibling.truncated else sibling
         results.append(predecessors.unsettled_jobs(subtree))
     return _union(results)

@@ -53,7 +53,8 @@ class Failures:
                 _log.warning("sweep_failed", error=str(error))
                 self._has_news.set()
                 await self._cluster.clock.sleep(cluster.RETRY_S)
-            # Forget a saved record unless an attempt is following its Job. A later attempt reads it from the Job.
+            # Forget a saved record unless an attempt is following its Job. A later attempt reads it
+            # from the Job.
             needed = self._unsaved.union(self._cluster.followed_jobs)
             self._records = {name: record for name, record in self._records.items() if name in needed}
 
@@ -62,8 +63,8 @@ class Failures:
         names = set(self._unsaved)
         are_all_followed_by_attempts = names.issubset(self._cluster.followed_jobs)
         if not are_all_followed_by_attempts:
-            # A watch that reconnects repeats old failed pods. Skip the Jobs that are gone, or whose REPORTED label
-            # shows that the broker no longer needs their outcome.
+            # A watch that reconnects repeats old failed pods. Skip the Jobs that are gone, or whose
+            # REPORTED label shows that the broker no longer needs their outcome.
             unreported = await self._cluster.jobs(self._cluster.own_selector, f"!{attempt.REPORTED}")
             self._unsaved -= names - {metadata["name"] for metadata in unreported}
         for name in names & self._unsaved:

@@ -69,12 +69,13 @@ class ManagedRunner:
     async def _handler_for(self, job: Job) -> Handler:
         """Return the version of the handler that runs this job. Raises Malformed, or Release to requeue the job.
 
-        During an outage, each read is retried, and the job is shown as blocked until the read succeeds.
+        During an outage, each read is retried, and the job is shown as blocked until the read
+        succeeds.
         """
         key = (job.queue, job.name)
         is_http = "http" in self._cluster.handlers.get(key, ())
-        # The cached handlers can lag behind an edit, so read them again. An HTTP handler skips this, so that it works
-        # without the API server.
+        # The cached handlers can lag behind an edit, so read them again. An HTTP handler skips
+        # this, so that it works without the API server.
         if not is_http:
             notes = Notes(job)
             await self._cluster.retry_until_available(self._cluster.read_pool, notes.report_blocked)
@@ -87,7 +88,8 @@ class ManagedRunner:
             )
             notes.clear_blocked()
             return model.parse(handler, Handler)
-        # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must never run.
+        # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must
+        # never run.
         if key not in self._cluster.handlers or PLACEHOLDER in job.name:
             raise Release(f"handler {job.name} has been removed", delay="10s")
         return model.parse(self._cluster.handlers[key], Handler)

@@ -49,11 +49,13 @@ class _Disrupted(Exception):
 class PodAttempt:
     """Creates or adopts the attempt's Job, follows it until it finishes, and replaces it if its pod is disrupted.
 
-    A Job is the Kubernetes object, and `live` is its state in the API server. A job is the broker's unit of work, and
-    `stored` is its state in the broker. A pod is disrupted if it is evicted, preempted or deleted.
+    A Job is the Kubernetes object, and `live` is its state in the API server. A job is the broker's
+    unit of work, and `stored` is its state in the broker. A pod is disrupted if it is evicted,
+    preempted or deleted.
 
-    `_waiter.request` repeats a call until the API server or the broker responds. `_notes.report_blocked` shows users
-    why the job is making no progress, and `_notes.cause` is that message.
+    `_waiter.request` repeats a call until the API server or the broker responds.
+    `_notes.report_blocked` shows users why the job is making no progress, and `_notes.cause` is
+    that message.
 
     Attributes:
         succeeded_job: The name of the Job, once its pod has succeeded.
@@ -121,8 +123,9 @@ class PodAttempt:
     async def _read_job(self) -> types_pb2.Job:
         """Read the job from the broker and return it. Also set `_store_labels` and `_lineage`.
 
-        The store labels hold the ID of the broker's database, and go on each Job. The lineage is the path from the
-        flow's root down to this job. Attempts that start together share the reads for both.
+        The store labels hold the ID of the broker's database, and go on each Job. The lineage is
+        the path from the flow's root down to this job. Attempts that start together share the reads
+        for both.
         """
         job = self._job
         waiter = self._waiter
@@ -133,7 +136,8 @@ class PodAttempt:
             )
         if self._lineage:
             return self._lineage[-1].root.job
-        # This also proves that the token can read jobs, without which no pod would ever be cleaned up.
+        # This also proves that the token can read jobs, without which no pod would ever be cleaned
+        # up.
         return await waiter.request(lambda: self._cleaner.fetch(job.id))
 
     async def _end(self, error: HandlerFailed | None) -> None:
@@ -149,8 +153,9 @@ class PodAttempt:
     async def _check_template_exists(self, error: HandlerFailed) -> None:
         """Raise HandlerRemoved in place of `error` if the step's FlowTemplate has been deleted or recreated.
 
-        Deleting a template also deletes its Jobs, which fails their attempts. After an ordinary failure of an optional
-        step, the flow would continue. HandlerRemoved fails the flow even then.
+        Deleting a template also deletes its Jobs, which fails their attempts. After an ordinary
+        failure of an optional step, the flow would continue. HandlerRemoved fails the flow even
+        then.
         """
         owner = self._handler.owner
         is_step = owner is not None and owner.kind == model.FLOW_TEMPLATE
@@ -160,7 +165,8 @@ class PodAttempt:
     async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
         """Run the attempt within the handler's activeDeadlineSeconds, a limit that spans the job's attempts.
 
-        A retryable failure is made permanent if the next attempt could not start before that deadline.
+        A retryable failure is made permanent if the next attempt could not start before that
+        deadline.
         """
         try:
             async with time_limit(self._clock) as limit:
@@ -174,21 +180,24 @@ class PodAttempt:
         except HandlerFailed as error:
             if not self._deadline.can_prevent_retry(error):
                 raise
-            # The backoff decides whether a retry would start in time, and only the full view includes it.
+            # The backoff decides whether a retry would start in time, and only the full view
+            # includes it.
             full = await self._waiter.request(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
             raise self._deadline.final_error(error, full.policy.backoff) from None
 
     def _apply_deadline(self, limit: TimeLimit) -> None:
         """Make `limit` interrupt the attempt shortly after its deadline. Do nothing if no deadline is running yet."""
         if self._deadline.at_s is not None:
-            # The margin lets a runner that was down collect the result of a pod that finished in time.
+            # The margin lets a runner that was down collect the result of a pod that finished in
+            # time.
             limit.expire_in(max(self._deadline.at_s - self._now_s(), 0) + _DEADLINE_MARGIN_S)
 
     async def _run_jobs(self, stored: types_pb2.Job, payload: bytes, limit: TimeLimit) -> object:
         """Create or adopt a Job and return its result. After each disruption, start again with a new Job.
 
-        The Jobs of an attempt are numbered by `replacement`, which is 0 for the first. A Job is adopted if an earlier
-        runner created it for the same attempt. `limit` is set to the job's deadline once a Job exists.
+        The Jobs of an attempt are numbered by `replacement`, which is 0 for the first. A Job is
+        adopted if an earlier runner created it for the same attempt. `limit` is set to the job's
+        deadline once a Job exists.
         """
         attempt = render.AttemptId(self._job.id, self._job.attempt, stored.starts_before_retry)
         adopted_number = await self._find_adoptable(attempt)
@@ -236,7 +245,8 @@ class PodAttempt:
     async def _delete_disrupted(self, attempt: render.AttemptId, successor: str) -> None:
         """Delete the attempt's earlier Jobs, whose pods were disrupted, and keep only the Job named `successor`.
 
-        They are no longer needed to count the disruptions, because the successor has that number in a label.
+        They are no longer needed to count the disruptions, because the successor has that number in
+        a label.
         """
         for metadata in await self._jobs_of(attempt):
             if metadata["name"] != successor:
@@ -246,8 +256,9 @@ class PodAttempt:
     async def _refresh_owner(self) -> bool:
         """Update the UID of the handler's owner. If the owner is missing, report the job as blocked and return False.
 
-        The owner is the JobScheduler or FlowTemplate that defines the handler, if any, and it owns the Job too.
-        Kubernetes would delete a Job whose owner's UID is gone, and restoring a resource changes its UID.
+        The owner is the JobScheduler or FlowTemplate that defines the handler, if any, and it owns
+        the Job too. Kubernetes would delete a Job whose owner's UID is gone, and restoring a
+        resource changes its UID.
         """
         if (owner := self._handler.owner) is None:
             return True
@@ -263,9 +274,10 @@ class PodAttempt:
     ) -> Live | None:
         """Create the Job and return it, or return None if it already exists.
 
-        A temporary obstacle, such as a quota or an outage, is reported, and the request is repeated. Raises
-        HandlerFailed if the Job is invalid, the start timeout passes, or the job expires before its first pod.
-        `replacement` is the number of disrupted Jobs that the attempt has had.
+        A temporary obstacle, such as a quota or an outage, is reported, and the request is
+        repeated. Raises HandlerFailed if the Job is invalid, the start timeout passes, or the job
+        expires before its first pod. `replacement` is the number of disrupted Jobs that the attempt
+        has had.
         """
         self._start_reports.reset()
         was_retried_manually = stored.starts_before_retry != 0
@@ -286,7 +298,8 @@ class PodAttempt:
             except NotReady as error:
                 self._notes.report_blocked("WorkspaceNotReady", str(error))
             except KubeError as error:
-                # A request whose response was lost, or a previous runner's, has already created the Job.
+                # A request whose response was lost, or a previous runner's, has already created the
+                # Job.
                 if error.reason == "AlreadyExists":
                     return None
                 if error.is_invalid and not error.is_denied:
@@ -324,9 +337,9 @@ class PodAttempt:
     async def _follow(self, name: str, view: JobView) -> object:
         """Watch a Job until it has an outcome, and return its pod's result.
 
-        Meanwhile, report why the pod is slow to start or to finish. Raises HandlerFailed if the attempt fails, and
-        _Disrupted if the pod must be replaced. If several apply, an undisrupted pod's success comes first, then a
-        pod's own failure, and then a disruption.
+        Meanwhile, report why the pod is slow to start or to finish. Raises HandlerFailed if the
+        attempt fails, and _Disrupted if the pod must be replaced. If several apply, an undisrupted
+        pod's success comes first, then a pod's own failure, and then a disruption.
         """
         disruption = ""  # Describes the first disruption, once there has been one.
         disrupted_pods = set[str]()
@@ -343,7 +356,8 @@ class PodAttempt:
                     # is resumed after a suspension. Prevent that, because a new Job replaces it.
                     await self._stopping.halt(name, {render.DISRUPTION: disruption})
             disrupted_pods.update(pod["metadata"]["name"] for pod in job_pods if _is_disrupted(pod))
-            # Kubernetes may already have replaced a disrupted pod, and then the new pod's success counts.
+            # Kubernetes may already have replaced a disrupted pod, and then the new pod's success
+            # counts.
             intact = [pod for pod in job_pods if pod["metadata"]["name"] not in disrupted_pods]
             if any(attempts.has_succeeded(live, pod, self._clock.wall_ms()) for pod in intact):
                 return await self._succeed(live, job_pods, intact)
@@ -365,15 +379,17 @@ class PodAttempt:
     async def _check_job(self, name: str, live: Live | None, job_pods: Sequence[Live]) -> Live:
         """Raise HandlerFailed if the Job was deleted, ran out of time, or records that a runner failed the attempt.
 
-        Otherwise, label the Job with the ID of the broker's database, keep copying its log, and return it. If its
-        newest pod has failed, the returned Job has an annotation that says so, even before that is saved.
+        Otherwise, label the Job with the ID of the broker's database, keep copying its log, and
+        return it. If its newest pod has failed, the returned Job has an annotation that says so,
+        even before that is saved.
         """
         if live is not None and attempts.ending(live) is not None and all(map(pod_status.is_finished, job_pods)):
             self._unstopped_job = None  # No pod is left to wait for.
         if live is not None and (verdict := attempts.recorded_verdict(live)) is not None:
             raise verdict
         if live is None or pods.is_deleting(live):
-            # As with a CronJob, deleting the Job of a JobScheduler or FlowTemplate stops it without a retry.
+            # As with a CronJob, deleting the Job of a JobScheduler or FlowTemplate stops it without
+            # a retry.
             is_final = self._handler.owner is not None
             raise HandlerFailed(f"Job {name} was deleted before it finished", permanent=is_final)
         has_store_labels = self._store_labels.items() <= live["metadata"]["labels"].items()
@@ -391,7 +407,8 @@ class PodAttempt:
     async def _wait_for_disrupted(self, view: JobView, job_pods: Sequence[Live], disruption: str) -> None:
         """Raise _Disrupted once the disrupted pod has stopped or is considered lost, after copying the rest of its log.
 
-        While the pod may still be running, pause briefly and return, so that the caller checks again.
+        While the pod may still be running, pause briefly and return, so that the caller checks
+        again.
         """
         if self._stopping.must_wait_for(job_pods):
             await self._waiter.pause(start_reports.RECHECK_S, view.changed)
@@ -417,7 +434,8 @@ class PodAttempt:
             has_one_pod = len(job_pods) == 1
             is_job_deleting = pods.is_deleting(live)
             if has_one_pod and not is_job_deleting and attempts.has_succeeded(live, job_pods[0], self._clock.wall_ms()):
-                # Reading that one pod confirms a success, and is cheaper than reading the Job and listing its pods.
+                # Reading that one pod confirms a success, and is cheaper than reading the Job and
+                # listing its pods.
                 pod = await self._waiter.request(partial(self._cluster.find_pod, job_pods[0]["metadata"]["name"]))
                 if pod is not None and attempts.has_succeeded(live, pod, self._clock.wall_ms()):
                     return live, [pod]
@@ -464,13 +482,15 @@ class PodAttempt:
     async def _succeed(self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]) -> object:
         """Record the Job's success, and return the result of the pod among `candidates` that has succeeded.
 
-        `candidates` is `job_pods`, or only the undisrupted ones, because a pod that is stopped can also exit with 0.
+        `candidates` is `job_pods`, or only the undisrupted ones, because a pod that is stopped can
+        also exit with 0.
         """
         self._notes.clear_blocked()
         self.succeeded_job = live["metadata"]["name"]
         if all(map(pod_status.is_finished, job_pods)):
             self._unstopped_job = None  # No pod is left to wait for.
-        # Read the result first, because the pod could be deleted while the rest of its log is copied.
+        # Read the result first, because the pod could be deleted while the rest of its log is
+        # copied.
         result = await pod_results.read(
             self._cluster, self._job, self._notes, live, candidates, self._log, max_wait_s=self._log_max_wait_s()
         )

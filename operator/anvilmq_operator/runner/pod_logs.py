@@ -25,11 +25,13 @@ _FINAL_TRIES: Final = 3
 class PodLog:
     """Follows the containers of one pod.
 
-    The job's progress names the pod and records the time of each container's last copied line. The worker sends it
-    together with those lines, so a runner that adopts the pod continues where the previous one stopped.
+    The job's progress names the pod and records the time of each container's last copied line. The
+    worker sends it together with those lines, so a runner that adopts the pod continues where the
+    previous one stopped.
 
     Attributes:
-        last_lines: The last line of each container's latest stream, with its timestamp, if a newline ended it.
+        last_lines: The last line of each container's latest stream, with its timestamp, if a
+            newline ended it.
     """
 
     def __init__(self, cluster: Cluster, job: Job, notes: Notes, pod: Live) -> None:
@@ -60,7 +62,8 @@ class PodLog:
         """Copy output until the pod has finished."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                # Ordinary init containers run one after another. Sidecars and main containers run side by side.
+                # Ordinary init containers run one after another. Sidecars and main containers run
+                # side by side.
                 for name in pod_status.init_containers(self._pod, sidecars=True):
                     tasks.create_task(self._follow(name, restarts=True))
                 for name in pod_status.init_containers(self._pod, sidecars=False):
@@ -73,7 +76,8 @@ class PodLog:
     async def _follow(self, container: str, *, restarts: bool = False) -> None:
         """Copy one container's output until it has ended. `restarts` means that it can run again after it exits.
 
-        A failed read is repeated. Once the container has ended, `_FINAL_TRIES` failures in a row end the copying.
+        A failed read is repeated. Once the container has ended, `_FINAL_TRIES` failures in a row
+        end the copying.
         """
         failures = 0
         while True:
@@ -87,8 +91,8 @@ class PodLog:
                 self._job.log(f"cannot read the log of container {container}: {error}", level="warning")
             if is_final_read and (not error or failures >= _FINAL_TRIES):
                 return
-            # Read again when the pod changes, or else after a delay. A stream can end without a change to the pod,
-            # when the log is rotated or the kubelet is busy.
+            # Read again when the pod changes, or else after a delay. A stream can end without a
+            # change to the pod, when the log is rotated or the kubelet is busy.
             with contextlib.suppress(TimeoutError):
                 async with time_limit(self._cluster.clock) as limit:
                     limit.expire_in(RETRY_S)
@@ -109,7 +113,8 @@ class PodLog:
             nonlocal copied
             # The kubelet reports its own errors as lines without a timestamp.
             for match in filter(None, map(LINE.fullmatch, lines)):
-                # sinceTime has a precision of one second, so the stream begins with lines that were already copied.
+                # sinceTime has a precision of one second, so the stream begins with lines that were
+                # already copied.
                 if match[1] > copied:
                     copied, self._positions[container] = b"", match[1].decode()
                     self.writer.write([prefix + match[2]])

@@ -38,10 +38,11 @@ async def read(
 ) -> object:
     """Return the result of a Job that has succeeded, from its pod's termination message or the last line of its log.
 
-    A result that cannot be read is returned as a marker of an unavailable result. `max_wait_s` limits the wait for an
-    outage of the log API.
+    A result that cannot be read is returned as a marker of an unavailable result. `max_wait_s`
+    limits the wait for an outage of the log API.
     """
-    # The result comes from the template's first container. In the pod, a webhook may have put another before it.
+    # The result comes from the template's first container. In the pod, a webhook may have put
+    # another before it.
     container = pod_status.main_containers(live["spec"]["template"])[0]
     source = live["metadata"]["labels"].get(RESULT_FROM)
     try:
@@ -80,8 +81,8 @@ async def _last_line(
         try:
             scan = await _scan_tail(kubernetes, pod, query, copied)
             count, last, longest = scan
-            # A stream that was cut short looks complete, so two reads must agree. The copy to the job's log counts as
-            # one of them.
+            # A stream that was cut short looks complete, so two reads must agree. The copy to the
+            # job's log counts as one of them.
             matches_copy = bool(last) and last == copied.get(container)
             if not matches_copy and scan != await _scan_tail(kubernetes, pod, query, {}):
                 problem = "two reads of it differ"

@@ -84,14 +84,16 @@ class PodRunner:
         async def run(job: Job, payload: bytes) -> object:
             """Run one attempt in a pod, and then schedule the clean-up of its Job.
 
-            If the runner stops first, `_until_handover` releases the job and leaves the pod for the next runner.
+            If the runner stops first, `_until_handover` releases the job and leaves the pod for the
+            next runner.
             """
             attempt = PodAttempt(self.cluster, self.watches, self._cleaner, self._failures, self._app, handler, job)
             try:
                 return await self._until_handover(attempt.run(payload))
             except asyncio.CancelledError:
-                # Stop the pod before the cancellation is reported. The broker cannot see pods, so as soon as this job
-                # ends, it starts the flow's clean-up steps or lets another run take the flow's concurrency slot.
+                # Stop the pod before the cancellation is reported. The broker cannot see pods, so
+                # as soon as this job ends, it starts the flow's clean-up steps or lets another run
+                # take the flow's concurrency slot.
                 if job.flow_id and job.cause == "cancel_requested":
                     await self._until_handover(attempt.stop())
                 raise

@@ -1,6 +1,7 @@
 """Builds the label selectors, called predecessors, for the earlier pods that a new pod may have to wait for.
 
-A pod can keep running after its attempt has ended in the broker. A related pod must not start until it has stopped.
+A pod can keep running after its attempt has ended in the broker. A related pod must not start until
+it has stopped.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
     Args:
         job: The job that needs a pod.
         nodes: The path from its flow's root down to it, which is empty outside a flow.
-        unsettled: The IDs of its dependencies whose pods may have outlived them, or None if they are not known.
+        unsettled: The IDs of its dependencies whose pods may have outlived them, or None if they
+            are not known.
         is_first_pod: Whether the job has never had a pod.
     """
     labels = attempt.relations(job.id, job.queue, job.group_id, job.scheduler)
@@ -68,11 +70,13 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
     if job.scheduler:
         selector = f"{attempt.SCHEDULER_HASH}={labels[attempt.SCHEDULER_HASH]}"
         if is_in_wide_loop:
-            # Leave out the job's own flow, or each item would ask the broker about every other running item.
+            # Leave out the job's own flow, or each item would ask the broker about every other
+            # running item.
             selector += f",{attempt.FLOW_ID}!={job.flow_id}"
         predecessors.append(Predecessor(Kind.SCHEDULER, selector))
     for slot, holder in attempt.slot_labels(job.headers).items():
-        # The job's run holds this slot of a concurrency limit. Select the pods of other runs that held the same slot.
+        # The job's run holds this slot of a concurrency limit. Select the pods of other runs that
+        # held the same slot.
         predecessors.append(Predecessor(Kind.SLOT, f"{slot},{slot}!={holder}"))
     # If the dependencies are unknown, or too many for one selector, select the whole flow instead.
     if unsettled is None or len(unsettled) > _MAX_LISTED_JOBS:
@@ -111,8 +115,8 @@ def _is_unsettled(job: types_pb2.Job) -> bool:
 
     A jobless node, such as a loop, never has a pod of its own.
     """
-    # A runner completes a job only after all of its pods have stopped. A finish message shows that a user
-    # marked the step as done instead.
+    # A runner completes a job only after all of its pods have stopped. A finish message shows that
+    # a user marked the step as done instead.
     was_completed_by_worker = job.state == types_pb2.JOB_STATE_COMPLETED and not job.finish_message
     return job.starts > 0 and not job.jobless and not was_completed_by_worker
 
@@ -129,7 +133,8 @@ def _width(nodes: Lineage) -> int:
     for loop, item in itertools.pairwise(nodes):
         if loop.root.step.kind != STEP_KIND_FOR_EACH:
             continue
-        # The loop's size is unknown, but is at least its unfinished items, and at least this item's position plus one.
+        # The loop's size is unknown, but is at least its unfinished items, and at least this item's
+        # position plus one.
         key = item.root.job.node_key
         position = int(key) if key.isdecimal() else 0
         items = max(loop.root.job.pending_children, position + 1)

@@ -35,7 +35,8 @@ def main() -> int:
     """Run the runner and return its exit code."""
     telemetry.configure_logs("info", "json")
     try:
-        # Each log stream has a TLS connection, which takes about 256 KiB more on the standard event loop.
+        # Each log stream has a TLS connection, which takes about 256 KiB more on the standard event
+        # loop.
         uvloop.run(_serve(settings.read_config()))
     except errors.AnvilError as error:
         sys.stderr.write(f"error: {error}\n")
@@ -45,7 +46,8 @@ def main() -> int:
 
 async def _serve(config: RunnerConfig) -> None:
     async with Anvil() as app, running(app, config, settings.read_access(), f":{pool.HTTP_PORT}") as (worker, stop):
-        # Decoded objects have no cycles, so collect rarely, and skip the modules that are now loaded.
+        # Decoded objects have no cycles, so collect rarely, and skip the modules that are now
+        # loaded.
         gc.freeze()
         gc.set_threshold(20_000, 2, 2)
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -59,15 +61,16 @@ async def running(
 ) -> AsyncIterator[tuple[Worker | SharedWorker, Callable[[], None]]]:
     """Run the handlers on an app. Yield the worker, and a function that starts a graceful shutdown.
 
-    The operator's managed pool gets a SharedWorker, whose queues can change. Any other pool gets a plain Worker.
-    `address` is where the worker's HTTP server listens.
+    The operator's managed pool gets a SharedWorker, whose queues can change. Any other pool gets a
+    plain Worker. `address` is where the worker's HTTP server listens.
     """
     clock = clock or SystemClock()
     is_managed = config.pool.is_managed(config.handlers)
     async with contextlib.AsyncExitStack() as stack:
         pods: PodRunner | None = None
         worker: Worker | SharedWorker
-        # A config without handlers means that they are read from the WorkerPool later, so any of them may run pods.
+        # A config without handlers means that they are read from the WorkerPool later, so any of
+        # them may run pods.
         may_run_pods = not config.handlers or any(handler.pod is not None for handler in config.handlers)
         if may_run_pods:
             # Deferred so that a pool with only HTTP handlers does not load the Kubernetes client.
@@ -86,7 +89,8 @@ async def running(
             )
             stack.push_async_callback(worker.stop)
             if pods is None:
-                # Each value says whether the queue's jobs run outside this process, which HTTP handlers do not.
+                # Each value says whether the queue's jobs run outside this process, which HTTP
+                # handlers do not.
                 await worker.serve({queue: False for handler in config.handlers for queue in handler.queues})
             else:
                 following = pods.tasks.create_task(managed.ManagedRunner(app, worker, pods).follow())
@@ -144,8 +148,9 @@ async def _shut_down(
 ) -> None:
     """Once `stopping` is set, stop taking jobs, and release those with pods for the next runner to adopt."""
     await stopping.wait()
-    # Upgrading the chart replaces the broker and the runner together. If a job's release cannot reach the broker, its
-    # lease expires, which counts against the job as a stall. So wait for the worker to reconnect.
+    # Upgrading the chart replaces the broker and the runner together. If a job's release cannot
+    # reach the broker, its lease expires, which counts against the job as a stall. So wait for the
+    # worker to reconnect.
     give_up_ms = clock.monotonic_ms() + pool.HANDOVER_S * 1_000
     while pods is not None and pods.is_busy and not worker.ready and clock.monotonic_ms() < give_up_ms:
         await clock.sleep(0.1)

@@ -25,13 +25,15 @@ def template_of(cluster: Cluster, queue: str, name: str) -> dict[str, str] | Non
 async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, str]) -> dict[str, Any]:
     """Return a step's handler from the revision that its run is pinned to, or the current one if it is not pinned.
 
-    A pinned run keeps the version of the FlowTemplate that it started with, whose handlers the operator saves in a
-    ControllerRevision. `owner` has the template's name and UID. Raises Release, which requeues the job, if the operator
-    has yet to publish the handler, and HandlerRemoved if it is gone for good. Also raises KubeError or AnvilError.
+    A pinned run keeps the version of the FlowTemplate that it started with, whose handlers the
+    operator saves in a ControllerRevision. `owner` has the template's name and UID. Raises Release,
+    which requeues the job, if the operator has yet to publish the handler, and HandlerRemoved if it
+    is gone for good. Also raises KubeError or AnvilError.
     """
     namespace = cluster.pool.namespace
     since = cluster.now()
-    # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must never run.
+    # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must
+    # never run.
     current = None if PLACEHOLDER in job.name else cluster.handlers.get((job.queue, job.name))
     stored = await app.client.call(GetJobResponse, GetJobRequest(job_id=job.id))
     pinned_hash = stored.pinned_spec_hashes.get(owner["name"], "")  # Empty if the run is not pinned.

@@ -41,14 +41,16 @@ class SharedReads:
     ) -> T:
         """Return the result of the key's latest call if it started after `since`, and otherwise make a new call.
 
-        A KubeError or AnvilError is raised to every caller that was already waiting when the call started.
+        A KubeError or AnvilError is raised to every caller that was already waiting when the call
+        started.
 
         Args:
             key: Identifies the calls that are equivalent.
             call: Reads something. Callers share its result, so they must not change it.
-            since: A value of `now`. The default is the present, which makes the result as fresh as a call
-                of one's own.
-            interval_s: The shortest time between the starts of two calls. Waiting lets more callers share the second.
+            since: A value of `now`. The default is the present, which makes the result as fresh as
+                a call of one's own.
+            interval_s: The shortest time between the starts of two calls. Waiting lets more callers
+                share the second.
         """
         now = self.now()
         if now > self._pruned_at + 1:
@@ -63,7 +65,8 @@ class SharedReads:
         read.callers += 1
         try:
             async with read.lock:
-                # Reuse an error only if its call started after this caller arrived, so that a retry makes a new call.
+                # Reuse an error only if its call started after this caller arrived, so that a retry
+                # makes a new call.
                 if since is None or isinstance(read.outcome, Exception):
                     since = now
                 is_outdated = read.started_at <= since

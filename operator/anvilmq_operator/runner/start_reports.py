@@ -38,8 +38,9 @@ class StartReports:
     def is_waiting(self, job_pods: Sequence[Live]) -> bool:
         """Return whether a Job's latest pod has yet to start.
 
-        A pod that was once seen to have started never counts as waiting again, because a watch that lags can deliver
-        an earlier state after a read. `job_pods` are ordered from oldest to newest.
+        A pod that was once seen to have started never counts as waiting again, because a watch that
+        lags can deliver an earlier state after a read. `job_pods` are ordered from oldest to
+        newest.
         """
         if not job_pods:
             return True
@@ -82,8 +83,8 @@ class StartReports:
     async def report(self, job: Live, job_pods: Sequence[Live], view: JobView, *, is_overdue: bool) -> None:
         """Report what delays the Job's pod, unless `view`, which a watch keeps current, shows that it has started.
 
-        `is_overdue` means that the start timeout had passed before `job_pods` were read. Only then is HandlerFailed
-        raised, so that an outdated read cannot fail a pod that started in time.
+        `is_overdue` means that the start timeout had passed before `job_pods` were read. Only then
+        is HandlerFailed raised, so that an outdated read cannot fail a pod that started in time.
         """
         cause = await self._find_cause(job, job_pods[-1] if job_pods else None)
         # The pod may have started during the requests for the cause.
@@ -99,8 +100,9 @@ class StartReports:
     async def _find_cause(self, job: Live, pod: Live | None) -> str:
         """Return why a Job's pod has not started, or an empty string. `pod` is None if there is none yet.
 
-        The pod's status is checked first. The workspace's claim and the Events cost requests, so they are read only
-        after a few seconds of waiting. The claim is also read as soon as the status shows a problem.
+        The pod's status is checked first. The workspace's claim and the Events cost requests, so
+        they are read only after a few seconds of waiting. The claim is also read as soon as the
+        status shows a problem.
         """
         since = self._cluster.now() - RECHECK_S / 2  # Cached reads are accepted if they started after this time.
         waited_s = self.waited_s()
@@ -111,7 +113,8 @@ class StartReports:
         if cause or waited_s >= RECHECK_S:
             # A problem with the workspace's claim is more specific than the pod's own status.
             cause = await self._waiter.request(lambda: self._workspace.start_problem(job, since)) or cause
-        # Events are read earlier if the start timeout is shorter, so that its error can name a cause.
+        # Events are read earlier if the start timeout is shorter, so that its error can name a
+        # cause.
         if not cause and waited_s >= min(RECHECK_S, self._timeout_s or RECHECK_S):
             warning = await self._waiter.request(lambda: self._cluster.last_warning(pod or job, since))
             cause = pods.without_subject(warning)

@@ -34,9 +34,10 @@ _TIMEOUT_MARGIN_S: Final = 2.0
 class Stopping:
     """Waits for pods to stop on behalf of one attempt.
 
-    A pod can keep running after its attempt has ended in the broker, for example after a cancellation. A predecessor is
-    a label selector for related pods, such as those of the same job or group, whose leftovers a new pod must wait for.
-    A pod is lost if it has not terminated `lostPodTimeoutSeconds` after it should have.
+    A pod can keep running after its attempt has ended in the broker, for example after a
+    cancellation. A predecessor is a label selector for related pods, such as those of the same job
+    or group, whose leftovers a new pod must wait for. A pod is lost if it has not terminated
+    `lostPodTimeoutSeconds` after it should have.
     """
 
     def __init__(
@@ -72,7 +73,8 @@ class Stopping:
         is_cleanup = any(one.kind is Kind.CLEANUP for one in earlier)
         stop = partial(self._cleaner.stop_ended, earlier, self._job.scheduler)
         while True:
-            # Attempts with the same predecessors share one call, which returns the pods that are still stopping.
+            # Attempts with the same predecessors share one call, which returns the pods that are
+            # still stopping.
             stopping = await self._waiter.shared_read(earlier, stop)
             if not self.must_wait_for(stopping, is_cleanup=is_cleanup):
                 return
@@ -89,8 +91,8 @@ class Stopping:
     async def end(self, job_name: str, error: HandlerFailed | None) -> None:
         """Wait for a limited time until a Job's pods have terminated.
 
-        If the attempt has failed, first stop the pods and save `error` on the Job, so that a runner that adopts the Job
-        reports the same error.
+        If the attempt has failed, first stop the pods and save `error` on the Job, so that a runner
+        that adopts the Job reports the same error.
         """
         with contextlib.suppress(TimeoutError):
             async with time_limit(self._cluster.clock) as limit:
@@ -130,8 +132,9 @@ class Stopping:
         wait_s = REPORT_AFTER_S + (grace_s if isinstance(grace_s, int) else _DEFAULT_GRACE_S)
         if self._job.deadline is None:
             return wait_s
-        # Report before the attempt times out, or the broker would record a timeout instead of the real outcome.
-        # Reporting early is safe, because a retry waits for this pod before it starts its own.
+        # Report before the attempt times out, or the broker would record a timeout instead of the
+        # real outcome. Reporting early is safe, because a retry waits for this pod before it starts
+        # its own.
         left_s = self._job.deadline.timestamp() - self._cluster.clock.wall_ms() / 1_000
         return min(wait_s, left_s - _TIMEOUT_MARGIN_S)
 
@@ -148,8 +151,8 @@ class Stopping:
         # A job that was deleted from the broker may have been a dependency, and can leave a pod.
         # Look for such jobs among the flow's unfinished pods that no attempt here is following.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
-            # Most of these jobs still exist, and run in other runner replicas. Accept a cached answer of any age,
-            # so that the items of a loop do not each ask the broker about them.
+            # Most of these jobs still exist, and run in other runner replicas. Accept a cached
+            # answer of any age, so that the items of a loop do not each ask the broker about them.
             read = partial(self._is_removed, job_id)
             if await self._cluster.shared.read(("removed", job_id), read, since=-math.inf):
                 unsettled.add(job_id)

@@ -16,11 +16,12 @@ T = TypeVar("T")
 class Waiter:
     """Retries an attempt's requests to the API server and the broker, and decides how fresh their results must be.
 
-    Each request takes a turn, which is a place in the semaphore that limits the pending requests of its queue. A shared
-    read is a request whose result is cached briefly for other attempts.
+    Each request takes a turn, which is a place in the semaphore that limits the pending requests of
+    its queue. A shared read is a request whose result is cached briefly for other attempts.
 
     Attributes:
-        since: The attempt accepts a shared read that started after this time. None demands a new read.
+        since: The attempt accepts a shared read that started after this time. None demands a new
+            read.
     """
 
     def __init__(self, cluster: Cluster, queue: str, notes: Notes) -> None:
@@ -61,7 +62,8 @@ class Waiter:
     async def unless_refused(self, change: Callable[[], Awaitable[None]]) -> bool:
         """Make an optional change, and return whether it was made.
 
-        If the API server denies it or finds it invalid, warn and return False. Any other error is retried.
+        If the API server denies it or finds it invalid, warn and return False. Any other error is
+        retried.
         """
 
         async def try_change() -> bool:

@@ -140,7 +140,8 @@ class Watches:
                 watch = tasks.create_task(self._watch(kind, {"labelSelector": selector}, on_event, reconnected.set))
                 is_current = True
                 while is_current:
-                    # Check right after a reconnection too, because a new watch does not report earlier deletions.
+                    # Check right after a reconnection too, because a new watch does not report
+                    # earlier deletions.
                     await self._cluster.wait_for(reconnected, CHECK_S)
                     is_current = await self._check(kind, selector)
                 _log.info("watch_restarted", kind=kind)
@@ -165,7 +166,8 @@ class Watches:
     def _index(self, pod: Live, *, is_gone: bool) -> None:
         """Add a flow's pod to the index of unfinished pods, or remove it once it has finished or is gone.
 
-        The index maps a flow ID and a pod name to the Kubernetes Job's name and the broker job's ID.
+        The index maps a flow ID and a pod name to the Kubernetes Job's name and the broker job's
+        ID.
         """
         name = pod["metadata"]["name"]
         labels = pod["metadata"].get("labels", {})
@@ -181,8 +183,8 @@ class Watches:
     async def _check(self, kind: str, selector: str) -> bool:
         """Compare the views with a fresh list, and return False if the watch has missed a change.
 
-        The resource versions are compared. A view that differs from the list is marked as doubtful, so that its attempt
-        reads the state again. `kind` is "Job" or "Pod".
+        The resource versions are compared. A view that differs from the list is marked as doubtful,
+        so that its attempt reads the state again. `kind` is "Job" or "Pod".
         """
         views = ((name, view) for name, group in self._views.items() for view in group if not view.is_doubtful)
         snapshots = [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]
@@ -191,7 +193,8 @@ class Watches:
         try:
             listed = await self._list_versions(kind, selector)
         except KubeError:
-            # A restart of the watch would not help. Make each attempt read for itself, so that it reports the outage.
+            # A restart of the watch would not help. Make each attempt read for itself, so that it
+            # reports the outage.
             for _, view, *_ in snapshots:
                 view.invalidate()
             return True
@@ -220,7 +223,8 @@ class Watches:
             except KubeError as error:
                 if not error.is_throttled:
                     raise
-                # Retry here, because raising would make every attempt send its own read to a busy API server.
+                # Retry here, because raising would make every attempt send its own read to a busy
+                # API server.
                 await self._cluster.clock.sleep(cluster.RETRY_S)
             else:
                 return listed

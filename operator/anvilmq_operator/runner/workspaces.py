@@ -66,9 +66,9 @@ class NotReady(Exception):
 class StepWorkspace:
     """Gives the Jobs of one attempt their claim. Its methods raise KubeError and HandlerFailed.
 
-    A scope is the part of a flow that shares one PersistentVolumeClaim: the whole flow, or a nested run with a private
-    workspace. The claim's owner is a Job with the same name that never has a pod. Its labels hold the workspace's
-    state, and deleting it deletes the claim.
+    A scope is the part of a flow that shares one PersistentVolumeClaim: the whole flow, or a nested
+    run with a private workspace. The claim's owner is a Job with the same name that never has a
+    pod. Its labels hold the workspace's state, and deleting it deletes the claim.
     """
 
     def __init__(self, cluster: Cluster, app: Anvil, notes: Notes, flow_id: str) -> None:
@@ -94,7 +94,8 @@ class StepWorkspace:
             nodes: The path from the flow's root down to the step. It is empty outside a flow.
             since: Cached reads from the API server are accepted if they started after this time.
                 None bypasses the cache.
-            is_replacement: Whether the Job replaces one whose pod was disrupted, and so needs the same claim.
+            is_replacement: Whether the Job replaces one whose pod was disrupted, and so needs the
+                same claim.
         """
         assert handler.workspace is not None
         if not nodes or nodes[0].root.job.job_id != self._flow_id:
@@ -247,8 +248,9 @@ class StepWorkspace:
     async def _require_no_files_elsewhere(self, uid: str) -> None:
         """Fail the job permanently if a completed step of this scope used a claim other than the one with this UID.
 
-        That step's files are lost. `uid` is empty if there is no usable claim. A step's progress records the UID of its
-        claim in `workspace`, and its scope in `scope` unless that is the whole flow.
+        That step's files are lost. `uid` is empty if there is no usable claim. A step's progress
+        records the UID of its claim in `workspace`, and its scope in `scope` unless that is the
+        whole flow.
         """
         completed = jobs.JobFilter(flow_id=self._flow_id, states=[types.JOB_STATE_COMPLETED])
         request = jobs.ListJobsRequest(
@@ -264,7 +266,8 @@ class StepWorkspace:
                     lost.append(job)
         if not lost:
             return
-        # Suggest a retry from the earliest such step, because none of the steps before it needs the lost files.
+        # Suggest a retry from the earliest such step, because none of the steps before it needs the
+        # lost files.
         first = min(lost, key=lambda job: job.started_at_ms)
         nodes = await self._retry_until_available(
             lambda: lineage.fetch(self._app, self._cluster.shared.read, self._flow_id, first.job_id)
@@ -333,7 +336,8 @@ class StepWorkspace:
     async def _retry_until_available(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call until the API server or the broker responds, and report the wait as blocking the attempt.
 
-        Unlike `Waiter.request`, this does not acquire the queue's semaphore, which the caller of `attach` holds.
+        Unlike `Waiter.request`, this does not acquire the queue's semaphore, which the caller of
+        `attach` holds.
         """
         return await self._cluster.retry_until_available(call, self._notes.report_blocked)
 

@@ -35,8 +35,9 @@ class AppConnection:
     ) -> None:
         """Set the connection after the app was created, as in an application factory.
 
-        The arguments are those of `Anvil`. Omitted ones keep their values, but a token replaces a token file, and the
-        reverse. A test environment's broker takes precedence over these settings.
+        The arguments are those of `Anvil`. Omitted ones keep their values, but a token replaces a
+        token file, and the reverse. A test environment's broker takes precedence over these
+        settings.
 
         Raises:
             RuntimeError: The app has already connected with other settings.
@@ -47,11 +48,17 @@ class AppConnection:
             "client_cert_file": client_cert_file,
             "client_key_file": client_key_file,
         }
-        arguments = self._arguments | {name: value for name, value in given.items() if value is not None}
+        arguments = self._arguments | {
+            name: value for name, value in given.items() if value is not None
+        }
         if token is not None or token_file is not None:
             arguments |= {"token": token, "token_file": token_file}
         client = self._client
-        if client is not None and not client.outlives_app and _read_settings(arguments) != client.settings:
+        if (
+            client is not None
+            and not client.outlives_app
+            and _read_settings(arguments) != client.settings
+        ):
             raise RuntimeError(
                 f"the app is already connected to {client.settings.address}. Call configure() before its first use, "
                 "or close the app first."
@@ -99,9 +106,9 @@ class AppConnection:
     async def close(self) -> None:
         """Wait for pending adds, then close the connection.
 
-        Each pending add waits for up to its own timeout. To close sooner, wrap this call in `asyncio.timeout`. The
-        connection then closes anyway, and unacknowledged adds raise `Unavailable`. The app reconnects if you use it
-        again.
+        Each pending add waits for up to its own timeout. To close sooner, wrap this call in
+        `asyncio.timeout`. The connection then closes anyway, and unacknowledged adds raise
+        `Unavailable`. The app reconnects if you use it again.
         """
         if self._client is not None and self._client.outlives_app:
             await self.flush()
@@ -133,7 +140,8 @@ class AppConnection:
             if self._client is None:
                 self._client = Client.over_grpc(_read_settings(self._arguments))
             elif self._client.inherited:
-                # After a fork, the child needs its own client. Only the parent sends the jobs that were pending.
+                # After a fork, the child needs its own client. Only the parent sends the jobs that
+                # were pending.
                 self._client = Client.over_grpc(self._client.settings)
             return self._client
 

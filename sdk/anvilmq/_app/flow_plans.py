@@ -29,7 +29,8 @@ class Plan(NamedTuple):
     Attributes:
         specs: The jobs that middleware sees.
         put: Fills in the root of a request, given the specs with the middleware's headers.
-        handle: Returns a handle, given a way to refer to the root, the flow's ID and whether it existed.
+        handle: Returns a handle, given a way to refer to the root, the flow's ID and whether it
+            existed.
     """
 
     specs: list[Spec[Any]]
@@ -55,8 +56,12 @@ def _outline(spec: Spec[Any], payloads: list[bytes]) -> Spec[Any]:
     try:
         # Only the declared type shows which arrays are sets.
         kinds: tuple[Any, Any] = (Any, ref.payload_type)
-        parsed, value = (_codec.decode(job.data, job.content_type, kind, ref.app.codec) for kind in kinds)
-        payloads.append(call_digests.of_payload(call_digests.sort_sets(parsed, value), ref.app.codec))
+        parsed, value = (
+            _codec.decode(job.data, job.content_type, kind, ref.app.codec) for kind in kinds
+        )
+        payloads.append(
+            call_digests.of_payload(call_digests.sort_sets(parsed, value), ref.app.codec)
+        )
     except Exception:  # noqa: BLE001 - validators are user code, and a payload with references need not fit its type
         payloads.append(call_digests.half(job.data))
     return msgspec.structs.replace(
@@ -107,7 +112,12 @@ class _PipelineHandle(FlowHandle[Any]):
     __slots__ = ("_shape", "_specs")
 
     def __init__(
-        self, root: JobType[Any], flow_id: str, existing: bool, shape: Shape, specs: Mapping[str, Spec[Any]]
+        self,
+        root: JobType[Any],
+        flow_id: str,
+        existing: bool,
+        shape: Shape,
+        specs: Mapping[str, Spec[Any]],
     ) -> None:
         super().__init__(root, flow_id, existing=existing)
         self._shape = shape
@@ -121,7 +131,9 @@ class _PipelineHandle(FlowHandle[Any]):
         return drive_sync(self._decode(super().result_sync(timeout=timeout)))
 
     def _decode(self, results: Mapping[str, Any]) -> Routine[Any]:
-        values = {name: (msgspec.json.encode(value), _codec.JSON) for name, value in results.items()}
+        values = {
+            name: (msgspec.json.encode(value), _codec.JSON) for name, value in results.items()
+        }
         if any(name not in values for name in _names(self._shape)):
             # The root omits results that are too large or are not JSON.
             children = yield self._client.run(flow_calls.get_children, self.id)
@@ -141,4 +153,8 @@ class _PipelineHandle(FlowHandle[Any]):
 
 
 def _names(shape: Shape) -> list[str]:
-    return [shape.name] if isinstance(shape, Step) else [name for part in shape for name in _names(part)]
+    return (
+        [shape.name]
+        if isinstance(shape, Step)
+        else [name for part in shape for name in _names(part)]
+    )

@@ -30,15 +30,20 @@ R = TypeVar("R")
 
 class FlowCalls(AppConnection):
     @overload
-    async def add_flow(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]: ...
+    async def add_flow(
+        self, spec: Spec[R], *, timeout: Duration | None = None
+    ) -> FlowHandle[R]: ...
     @overload
-    async def add_flow(self, spec: Graph | Pipeline, *, timeout: Duration | None = None) -> FlowHandle[Any]: ...
+    async def add_flow(
+        self, spec: Graph | Pipeline, *, timeout: Duration | None = None
+    ) -> FlowHandle[Any]: ...
     async def add_flow(self, spec: Flow, *, timeout: Duration | None = None) -> FlowHandle[Any]:
         """Add a graph of steps or a tree of jobs in one transaction.
 
-        A step starts when the steps that it depends on have finished. A job in a tree starts when its children have
-        finished, so the root runs last. A lost connection never adds the flow twice. To repeat the call safely from
-        another process, give the graph or the root an `idempotency_key`.
+        A step starts when the steps that it depends on have finished. A job in a tree starts when
+        its children have finished, so the root runs last. A lost connection never adds the flow
+        twice. To repeat the call safely from another process, give the graph or the root an
+        `idempotency_key`.
 
         Args:
             spec: A `Graph`, the result of `chain` or `parallel`, or the root job of a tree, such as
@@ -46,14 +51,16 @@ class FlowCalls(AppConnection):
             timeout: Time limit, including retries. Defaults to 30 seconds.
 
         Returns:
-            A handle to the flow. Its `existing` attribute is true if the same key and tree were added before.
+            A handle to the flow. Its `existing` attribute is true if the same key and tree were
+            added before.
 
         Raises:
             FlowTooDeep: The tree has too many levels.
             FlowTooLarge: The tree has too many jobs.
             IdempotencyKeyReused: The key was used with a different tree.
             PayloadTooLarge: A payload exceeds the broker's limit.
-            InvalidArgument: A job or step is invalid. The error gives its path, such as `root.children[2].job.priority`.
+            InvalidArgument: A job or step is invalid. The error gives its path, such as
+                `root.children[2].job.priority`.
             PermissionDenied: The token is not authorized for one of the queues.
             Unavailable: The broker could not be reached in time.
         """
@@ -62,7 +69,9 @@ class FlowCalls(AppConnection):
     @overload
     def add_flow_sync(self, spec: Spec[R], *, timeout: Duration | None = None) -> FlowHandle[R]: ...
     @overload
-    def add_flow_sync(self, spec: Graph | Pipeline, *, timeout: Duration | None = None) -> FlowHandle[Any]: ...
+    def add_flow_sync(
+        self, spec: Graph | Pipeline, *, timeout: Duration | None = None
+    ) -> FlowHandle[Any]: ...
     def add_flow_sync(self, spec: Flow, *, timeout: Duration | None = None) -> FlowHandle[Any]:
         """Blocking version of `add_flow`, for code that is not running in an event loop."""
         forbid_on_loop("add_flow")
@@ -73,7 +82,8 @@ class FlowCalls(AppConnection):
     ) -> list[FlowHandle[R]]:
         """Add several flows atomically.
 
-        This method raises the same errors as `add_flow`. The error's `index` identifies the rejected flow.
+        This method raises the same errors as `add_flow`. The error's `index` identifies the
+        rejected flow.
 
         Args:
             specs: The flows.
@@ -104,8 +114,9 @@ class FlowCalls(AppConnection):
     ) -> Merged:
         """Add children to an existing job that is waiting to run.
 
-        The parent then waits for the new children too. Repeating the call with the same child keys adds nothing. Inside
-        the parent's handler, use `Job.add_children` instead. The errors of `add_flow` also apply.
+        The parent then waits for the new children too. Repeating the call with the same child keys
+        adds nothing. Inside the parent's handler, use `Job.add_children` instead. The errors of
+        `add_flow` also apply.
 
         Args:
             under: The parent's job definition.
@@ -150,12 +161,16 @@ class FlowCalls(AppConnection):
 
         Args:
             name: The template name, 1 to 128 characters from `A-Z a-z 0-9 _ . : -`.
-            flow: The flow, as for `add_flow`. The steps of a graph can use `anvilmq.graphs.param` and `run_date`.
-            parameters: The type of each required parameter and the default value of each optional one, such as
-                `{"day": str, "parts": 2}`. The types are str, int, float, bool, dict and list.
+            flow: The flow, as for `add_flow`. The steps of a graph can use `anvilmq.graphs.param`
+                and `run_date`.
+            parameters: The type of each required parameter and the default value of each optional
+                one, such as `{"day": str, "parts": 2}`. The types are str, int, float, bool, dict
+                and list.
             description: A description for people.
-            update_policy: With "new_runs", each run also keeps the nested templates that existed when it started.
-            concurrency: Limits how many runs of a graph can be in progress, such as `Concurrency(limit=1)`.
+            update_policy: With "new_runs", each run also keeps the nested templates that existed
+                when it started.
+            concurrency: Limits how many runs of a graph can be in progress, such as
+                `Concurrency(limit=1)`.
 
         Returns:
             Whether the template was created or changed.
@@ -165,7 +180,9 @@ class FlowCalls(AppConnection):
             OwnedByCrd: A Kubernetes resource manages this template.
         """
         root = flow_plans.to_root(flow)
-        template = flow_templates.build(name, root, parameters or {}, description, update_policy, concurrency)
+        template = flow_templates.build(
+            name, root, parameters or {}, description, update_policy, concurrency
+        )
         return await self.client.run(flow_templates.store, template)
 
     def store_template_sync(
@@ -181,7 +198,9 @@ class FlowCalls(AppConnection):
         """Blocking version of `store_template`, for code that is not running in an event loop."""
         forbid_on_loop("store_template")
         root = flow_plans.to_root(flow)
-        template = flow_templates.build(name, root, parameters or {}, description, update_policy, concurrency)
+        template = flow_templates.build(
+            name, root, parameters or {}, description, update_policy, concurrency
+        )
         return self.client.run(flow_templates.store, template).result()
 
     async def run_template(
@@ -201,11 +220,12 @@ class FlowCalls(AppConnection):
         Args:
             name: The template name.
             parameters: Values for the template's parameters.
-            run_key: An idempotency key of up to 120 bytes. Repeating the call with the same key and parameters returns
-                the existing flow.
+            run_key: An idempotency key of up to 120 bytes. Repeating the call with the same key and
+                parameters returns the existing flow.
             headers: Headers to set on every job in the flow.
-            at: The date or datetime to use for `$(run.time)` and `$(run.date)`, instead of the current time. The run
-                still starts at once. A date, or a datetime without an offset, is in `time_zone`.
+            at: The date or datetime to use for `$(run.time)` and `$(run.date)`, instead of the
+                current time. The run still starts at once. A date, or a datetime without an offset,
+                is in `time_zone`.
             time_zone: The IANA name of the time zone of `$(run.date)`. Defaults to UTC.
 
         Returns:
@@ -214,7 +234,8 @@ class FlowCalls(AppConnection):
         Raises:
             TemplateNotFound: The template does not exist.
             ParameterInvalid: A parameter is missing, unknown or of the wrong type.
-            IdempotencyKeyReused: The run key was used with different parameters, or for another time.
+            IdempotencyKeyReused: The run key was used with different parameters, or for another
+                time.
         """
         return await drive(self._run_template(name, parameters, run_key, headers, at, time_zone))
 
@@ -240,16 +261,21 @@ class FlowCalls(AppConnection):
         """Return a handle to an existing flow without contacting the broker, as in `app.flow(flow_id)`.
 
         Args:
-            root: For a tree, the root job's definition can come before the ID. It determines the result type.
+            root: For a tree, the root job's definition can come before the ID. It determines the
+                result type.
             flow_id: The flow ID.
         """
         if isinstance(root, str) != (flow_id is None):
             raise TypeError("pass a flow ID, or the root job's definition and then the flow ID")
         if isinstance(root, str):
-            return FlowHandle(self._ref_of(types_pb2.Job(queue="flows", name="flow", jobless=True)), root)
+            return FlowHandle(
+                self._ref_of(types_pb2.Job(queue="flows", name="flow", jobless=True)), root
+            )
         return FlowHandle(root, flow_id or "")
 
-    async def approvals(self, *, queue: str = "", flow_id: str = "", limit: int = 100) -> list[Approval]:
+    async def approvals(
+        self, *, queue: str = "", flow_id: str = "", limit: int = 100
+    ) -> list[Approval]:
         """Return the steps that are waiting for a decision in the queues that the token can read, newest flow first.
 
         Args:
@@ -259,7 +285,9 @@ class FlowCalls(AppConnection):
         """
         return await self.client.run(fetch_approvals, cast("App", self), queue, flow_id, limit)
 
-    def approvals_sync(self, *, queue: str = "", flow_id: str = "", limit: int = 100) -> list[Approval]:
+    def approvals_sync(
+        self, *, queue: str = "", flow_id: str = "", limit: int = 100
+    ) -> list[Approval]:
         """Blocking version of `approvals`, for code that is not running in an event loop."""
         forbid_on_loop("approvals")
         return self.client.run(fetch_approvals, cast("App", self), queue, flow_id, limit).result()
@@ -272,21 +300,36 @@ class FlowCalls(AppConnection):
             call.job_ids = [added.flow_id] * len(specs)
         return plan.handle(self._ref_of, *added)
 
-    def _add_flow_bulk(self, flows: Sequence[Flow], timeout: Duration | None) -> Routine[list[FlowHandle[Any]]]:
+    def _add_flow_bulk(
+        self, flows: Sequence[Flow], timeout: Duration | None
+    ) -> Routine[list[FlowHandle[Any]]]:
         if not flows:
             return []
-        plans, request = [flow_plans.plan(flow) for flow in flows], flow_service_pb2.AddFlowBulkRequest()
+        plans, request = (
+            [flow_plans.plan(flow) for flow in flows],
+            flow_service_pb2.AddFlowBulkRequest(),
+        )
         originals = [spec for plan in plans for spec in plan.specs]
         with enqueuing(self.middleware, "add_flow_bulk", originals) as (call, specs):
             remaining = iter(specs)
             for plan in plans:
                 plan.put_new(request.roots.add(), list(islice(remaining, len(plan.specs))))
             results = yield self.client.run(flow_calls.add_bulk, request, _timeout_s(timeout))
-            call.job_ids = [added.flow_id for plan, added in zip(plans, results, strict=True) for _ in plan.specs]
-        return [plan.handle(self._ref_of, *added) for plan, added in zip(plans, results, strict=True)]
+            call.job_ids = [
+                added.flow_id
+                for plan, added in zip(plans, results, strict=True)
+                for _ in plan.specs
+            ]
+        return [
+            plan.handle(self._ref_of, *added) for plan, added in zip(plans, results, strict=True)
+        ]
 
     def _add_flow_merge(
-        self, under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]], timeout: Duration | None
+        self,
+        under: JobRef[Any, Any],
+        key: str,
+        children: Mapping[str, Spec[Any]],
+        timeout: Duration | None,
     ) -> Routine[Merged]:
         require_children(children)
         with enqueuing(self.middleware, "add_flow_merge", list(children.values())) as (call, specs):
@@ -329,7 +372,10 @@ class FlowCalls(AppConnection):
             flow_id=response.flow_id,
             target=Handle(under, response.target_job_id),
             state=state_of(response.target_state),
-            children={child.key: Handle(children[child.key].ref, child.job_id) for child in response.children},
+            children={
+                child.key: Handle(children[child.key].ref, child.job_id)
+                for child in response.children
+            },
             existing=response.existing,
         )
 

@@ -15,22 +15,33 @@ from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.graphs import Graph, Pipeline
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
-from anvilmq.schedules import BackfillOptions, BackfillRun, PreviewOptions, ScheduleOptions, SchedulePreview, Scheduler
+from anvilmq.schedules import (
+    BackfillOptions,
+    BackfillRun,
+    PreviewOptions,
+    ScheduleOptions,
+    SchedulePreview,
+    Scheduler,
+)
 from anvilmq_proto.v1 import types_pb2
 
 
 class ScheduleCalls(AppConnection):
-    async def schedule(self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
+    async def schedule(
+        self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]
+    ) -> Scheduler:
         """Create or update a scheduler, which adds a job or a flow on a recurring schedule.
 
-        Repeating the call with the same arguments changes nothing, so you can call it on every startup. A new cron
-        expression, time zone or interval takes effect from the current time.
+        Repeating the call with the same arguments changes nothing, so you can call it on every
+        startup. A new cron expression, time zone or interval takes effect from the current time.
 
         Args:
             name: The scheduler name, 1 to 128 characters from `A-Z a-z 0-9 _ . : -`.
-            spec: The job or flow to add, or the name of a stored template. It cannot set `idempotency_key`, `run_at` or
-                `expires_at`. A flow is stored as the template `schedule:NAME`.
-            **options: The schedule and its policies, such as `cron="0 2 * * *"`. See `ScheduleOptions`.
+            spec: The job or flow to add, or the name of a stored template. It cannot set
+                `idempotency_key`, `run_at` or `expires_at`. A flow is stored as the template
+                `schedule:NAME`.
+            **options: The schedule and its policies, such as `cron="0 2 * * *"`. See
+                `ScheduleOptions`.
 
         Returns:
             The stored scheduler.
@@ -47,14 +58,17 @@ class ScheduleCalls(AppConnection):
         """
         return await self._schedule(name, spec, options)
 
-    def schedule_sync(self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]) -> Scheduler:
+    def schedule_sync(
+        self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]
+    ) -> Scheduler:
         """Blocking version of `schedule`, for code that is not running in an event loop."""
         forbid_on_loop("schedule")
         return self._schedule(name, spec, options).result()
 
     def _schedule(self, name: str, flow: Flow | str, options: ScheduleOptions) -> Reply[Scheduler]:
         if isinstance(flow, Graph | Pipeline):
-            # The scheduler is checked with a plain job in the flow's queue, because a step has more options.
+            # The scheduler is checked with a plain job in the flow's queue, because a step has more
+            # options.
             queue = next((spec.wire.queue for spec in flow_plans.plan(flow).specs), "")
             job = types_pb2.JobSpec(queue=queue, name=flow.name)
             plain = Spec(
@@ -73,7 +87,8 @@ class ScheduleCalls(AppConnection):
             name: The scheduler name.
 
         Returns:
-            Whether the scheduler existed. This can be false if a response was lost and the request was retried.
+            Whether the scheduler existed. This can be false if a response was lost and the request
+            was retried.
 
         Raises:
             OwnedByCrd: A Kubernetes resource manages this scheduler.
@@ -91,7 +106,8 @@ class ScheduleCalls(AppConnection):
         Schedulers that a Kubernetes resource manages are never deleted.
 
         Args:
-            prefix: Consider only names that start with this prefix, so that other applications keep their schedulers.
+            prefix: Consider only names that start with this prefix, so that other applications keep
+                their schedulers.
             keep: The names to keep.
 
         Returns:
@@ -128,7 +144,8 @@ class ScheduleCalls(AppConnection):
 
         Args:
             name: The scheduler name.
-            run_key: An idempotency key of up to 120 bytes. Reusing it within 24 hours returns the existing run.
+            run_key: An idempotency key of up to 120 bytes. Reusing it within 24 hours returns the
+                existing run.
 
         Returns:
             A handle to the job, or to the root job if the scheduler starts a flow.
@@ -148,12 +165,14 @@ class ScheduleCalls(AppConnection):
     ) -> list[BackfillRun]:
         """Run a scheduler for each of its scheduled times in a past range, and wait for the runs to finish.
 
-        Runs start oldest first, with their original `tick_at` and `$(run.date)`. A failed run does not stop the others.
-        Cancelling the call stops new runs from starting, and repeating it within 24 hours resumes the backfill.
+        Runs start oldest first, with their original `tick_at` and `$(run.date)`. A failed run does
+        not stop the others. Cancelling the call stops new runs from starting, and repeating it
+        within 24 hours resumes the backfill.
 
         Args:
             name: The scheduler name.
-            start: The start of the range. A date or a naive datetime is in the schedule's time zone.
+            start: The start of the range. A date or a naive datetime is in the schedule's time
+                zone.
             end: The end of the range, which is excluded. Defaults to now.
             **options: How to run the backfill, such as `parallel=2`. See `BackfillOptions`.
 

@@ -14,7 +14,12 @@ from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
 
 class SignalCalls(AppConnection):
     async def signal(
-        self, to: str | JobRef[Any, Any], name: str, value: object = True, *, idempotency_key: str | None = None
+        self,
+        to: str | JobRef[Any, Any],
+        name: str,
+        value: object = True,
+        *,
+        idempotency_key: str | None = None,
     ) -> SentSignal:
         """Send a signal to a job or a flow. It is stored, so it can be sent before the handler waits for it.
 
@@ -33,7 +38,12 @@ class SignalCalls(AppConnection):
         return await self._signal(to, name, value, idempotency_key)
 
     def signal_sync(
-        self, to: str | JobRef[Any, Any], name: str, value: object = True, *, idempotency_key: str | None = None
+        self,
+        to: str | JobRef[Any, Any],
+        name: str,
+        value: object = True,
+        *,
+        idempotency_key: str | None = None,
     ) -> SentSignal:
         """Blocking version of `signal`, for code that is not running in an event loop."""
         forbid_on_loop("signal")
@@ -54,7 +64,8 @@ class SignalCalls(AppConnection):
             to: A job ID or flow ID, or a job definition together with `idempotency_key`.
             name: The name that the handler passes to `Job.receive`.
             value: A value of up to 64 KiB.
-            message_id: An ID of up to 128 bytes, such as a webhook's event ID. Sending it again has no effect.
+            message_id: An ID of up to 128 bytes, such as a webhook's event ID. Sending it again has
+                no effect.
             idempotency_key: The key that the job was added with.
 
         Raises:
@@ -80,13 +91,21 @@ class SignalCalls(AppConnection):
         request = message_request(name, message_id, **_target(to, idempotency_key))
         return send_signal(cast("App", self), request, value).result()
 
-    def _signal(self, to: str | JobRef[Any, Any], name: str, value: object, key: str | None) -> Reply[SentSignal]:
-        return send_signal(cast("App", self), SignalJobRequest(name=name, **_target(to, key)), value)
+    def _signal(
+        self, to: str | JobRef[Any, Any], name: str, value: object, key: str | None
+    ) -> Reply[SentSignal]:
+        return send_signal(
+            cast("App", self), SignalJobRequest(name=name, **_target(to, key)), value
+        )
 
 
 def _target(to: str | JobRef[Any, Any], key: str | None) -> dict[str, Any]:
     if isinstance(to, str) and key is None:
         return {"job_id": to}
     if isinstance(to, JobRef) and key:
-        return {"key": SignalJobRequest.KeyTarget(queue=to.queue, name=to.name, idempotency_key=key)}
-    raise TypeError(f"to: must be a job ID, or a job definition together with idempotency_key, got {to!r}")
+        return {
+            "key": SignalJobRequest.KeyTarget(queue=to.queue, name=to.name, idempotency_key=key)
+        }
+    raise TypeError(
+        f"to: must be a job ID, or a job definition together with idempotency_key, got {to!r}"
+    )

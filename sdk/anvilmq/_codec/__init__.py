@@ -1,7 +1,8 @@
 """Serialization of payloads and results.
 
-Bytes are sent unchanged. Built-in types, dataclasses, typed dicts, msgspec structs and pydantic models are sent as
-JSON. Unknown fields are ignored when decoding, so it is safe to add a field that has a default.
+Bytes are sent unchanged. Built-in types, dataclasses, typed dicts, msgspec structs and pydantic
+models are sent as JSON. Unknown fields are ignored when decoding, so it is safe to add a field that
+has a default.
 """
 
 from __future__ import annotations
@@ -44,20 +45,25 @@ def encode(value: object) -> tuple[bytes, str]:
     try:
         return _ENCODER.encode(value), JSON
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise errors.PayloadInvalid("$", f"{_name(type(value))} cannot be encoded: {error}") from error
+        raise errors.PayloadInvalid(
+            "$", f"{_name(type(value))} cannot be encoded: {error}"
+        ) from error
 
 
 def decode(data: bytes, content_type: str, type_: type[T], codec: Codec | None = None) -> T:
     """Deserialize `data` as `type_`, or raise PayloadInvalid.
 
-    An empty content type means JSON, and empty data means JSON null. The type `bytes` accepts any content type.
+    An empty content type means JSON, and empty data means JSON null. The type `bytes` accepts any
+    content type.
     """
     if content_type in ("", JSON) and codec is None and type_ is not bytes:
         # Fast path for the common case.
         value: T = _decode_json(data, type_)
         return value
     if content_type == UNAVAILABLE:
-        raise errors.PayloadInvalid("$", f"it is not available, because {data.decode(errors='replace')}")
+        raise errors.PayloadInvalid(
+            "$", f"it is not available, because {data.decode(errors='replace')}"
+        )
     if codec is not None:
         try:
             data, content_type = codec.decode(data, content_type)
@@ -70,7 +76,9 @@ def decode(data: bytes, content_type: str, type_: type[T], codec: Codec | None =
             if member in (Any, object, bytes, bytearray):
                 return cast("T", bytearray(data) if member is bytearray else data)
     if content_type not in {"", JSON} and not content_type.startswith(f"{JSON};"):
-        raise errors.PayloadInvalid("$", f"cannot decode content type {content_type} as {_name(type_)}")
+        raise errors.PayloadInvalid(
+            "$", f"cannot decode content type {content_type} as {_name(type_)}"
+        )
     return cast("T", _decode_json(data, type_))
 
 
@@ -78,7 +86,8 @@ def encode_custom(value: object) -> object:
     """Convert a value that msgspec does not support, or raise TypeError."""
     if hasattr(value, "__pydantic_serializer__"):
         return msgspec.Raw(models.encode(value))
-    # Like json.dumps, accept subclasses such as Django's SafeString and numpy.float64, and ignore their overrides.
+    # Like json.dumps, accept subclasses such as Django's SafeString and numpy.float64, and ignore
+    # their overrides.
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, int):
@@ -102,7 +111,9 @@ def _decode_json(data: bytes, type_: Any) -> Any:
     except msgspec.ValidationError as error:
         path, message = _split_error_path(str(error))
         if not data:
-            message += ". The data is empty, so provide a value or add `| None` to the type annotation"
+            message += (
+                ". The data is empty, so provide a value or add `| None` to the type annotation"
+            )
         raise errors.PayloadInvalid(path, message) from error
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise errors.PayloadInvalid("$", f"invalid JSON: {error}") from error

@@ -21,12 +21,18 @@ _log = logging.getLogger("anvilmq.payloads")
 class CheckedEncoder:
     """Encodes either the payloads or the results of one job type.
 
-    A value is always rejected if encoding would lose information. Existing programs may rely on other conversions,
-    such as a tuple that arrives as a list, so those are rejected only in strict mode and are otherwise logged once.
+    A value is always rejected if encoding would lose information. Existing programs may rely on
+    other conversions, such as a tuple that arrives as a list, so those are rejected only in strict
+    mode and are otherwise logged once.
     """
 
     def __init__(
-        self, role: Literal["payload", "result"], job_name: str, annotation: Callable[[], Any], *, strict: bool
+        self,
+        role: Literal["payload", "result"],
+        job_name: str,
+        annotation: Callable[[], Any],
+        *,
+        strict: bool,
     ) -> None:
         self._role = role
         self._job_name = job_name
@@ -53,7 +59,8 @@ class CheckedEncoder:
         except TypeError:
             if self.strict:
                 raise
-            # The annotation cannot be resolved, for example because it is imported under `if TYPE_CHECKING`.
+            # The annotation cannot be resolved, for example because it is imported under
+            # `if TYPE_CHECKING`.
             return Any
         # A receiver that declares bytes parses the data itself.
         return Any if annotation is bytes and not self.strict else annotation
@@ -79,9 +86,9 @@ class CheckedEncoder:
         received = self._decode(data)
         if received == value:
             return True
-        # Without a declared type, instances and UUIDs arrive as dicts and strings. Accept that here, because the
-        # field-by-field comparison is slow.
-        # A NaN fails the first comparison, and colliding keys fail the second.
+        # Without a declared type, instances and UUIDs arrive as dicts and strings. Accept that
+        # here, because the field-by-field comparison is slow. A NaN fails the first comparison, and
+        # colliding keys fail the second.
         return (
             self._expects_conversion
             and received == msgspec.to_builtins(value)
@@ -93,7 +100,11 @@ class CheckedEncoder:
         try:
             received = _codec.decode(data, content_type, annotation)
         except Exception as error:  # noqa: BLE001 - validators are user code
-            failure = error if isinstance(error, errors.PayloadInvalid) else errors.PayloadInvalid("$", repr(error))
+            failure = (
+                error
+                if isinstance(error, errors.PayloadInvalid)
+                else errors.PayloadInvalid("$", repr(error))
+            )
             received = _codec.decode(data, content_type, typing.cast("type[Any]", Any))
         try:
             changes = list(differences.find(value, received))
@@ -108,13 +119,18 @@ class CheckedEncoder:
                 raise failure
             _warn_once(self._role, self._job_name, "the value does not match its declared type")
         elif changes and self.strict:
-            raise errors.PayloadInvalid(changes[0].path, f"{changes[0].message}. Declare its exact type, or convert it")
+            raise errors.PayloadInvalid(
+                changes[0].path, f"{changes[0].message}. Declare its exact type, or convert it"
+            )
         elif changes and changes[0].kind is not Kind.REPRESENTATION:
             _warn_once(self._role, self._job_name, changes[0].message)
 
     def _reject_loss(self, change: Difference, data: bytes) -> None:
-        # NaN and infinity are normally encoded as null. If there is no null, a custom serializer has preserved them.
-        if change.kind is Kind.KEY_COLLISION or (change.kind is Kind.NOT_FINITE and b"null" in data):
+        # NaN and infinity are normally encoded as null. If there is no null, a custom serializer
+        # has preserved them.
+        if change.kind is Kind.KEY_COLLISION or (
+            change.kind is Kind.NOT_FINITE and b"null" in data
+        ):
             raise errors.PayloadInvalid(change.path, change.message)
         if change.kind is Kind.CLASS and change.sent_type in self._union_members:
             remedy = "Add a Literal field that distinguishes the members of the union"

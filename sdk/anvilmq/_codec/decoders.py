@@ -1,7 +1,7 @@
 """Builds a JSON decoder for a type annotation.
 
-msgspec rejects a union of several classes anywhere in an annotation. Each such union, and each class that contains one,
-is replaced by a placeholder type that is decoded separately.
+msgspec rejects a union of several classes anywhere in an annotation. Each such union, and each
+class that contains one, is replaced by a placeholder type that is decoded separately.
 """
 
 from __future__ import annotations
@@ -55,7 +55,11 @@ def decoder(annotation: Any) -> Decoder:
 
 def union_members(annotation: Any) -> tuple[Any, ...]:
     """Return the members of a union, or an empty tuple for any other annotation."""
-    return typing.get_args(annotation) if typing.get_origin(annotation) in (typing.Union, types.UnionType) else ()
+    return (
+        typing.get_args(annotation)
+        if typing.get_origin(annotation) in (typing.Union, types.UnionType)
+        else ()
+    )
 
 
 def field_types(annotation: Any) -> dict[str, Any]:
@@ -70,8 +74,14 @@ def field_types(annotation: Any) -> dict[str, Any]:
     if not (dataclasses.is_dataclass(cls) or issubclass(cls, (dict, tuple))):
         return {}
     hints = typing.get_type_hints(cls, include_extras=not issubclass(cls, dict))
-    names = [field.name for field in dataclasses.fields(cls)] if dataclasses.is_dataclass(cls) else list(hints)
-    variables = dict(zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False))
+    names = (
+        [field.name for field in dataclasses.fields(cls)]
+        if dataclasses.is_dataclass(cls)
+        else list(hints)
+    )
+    variables = dict(
+        zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False)
+    )
     return {name: _substitute(hints[name], variables) for name in names}
 
 
@@ -111,11 +121,13 @@ def _supported(annotation: Any) -> Any:
 
 def _union_decoder(union: Any) -> Decoder:
     if models.contains_model(union):
-        # Prefer pydantic, which picks the best-matching union member. It raises for members such as msgspec structs.
+        # Prefer pydantic, which picks the best-matching union member. It raises for members such as
+        # msgspec structs.
         with contextlib.suppress(TypeError, RuntimeError):
             return models.decoder(union)
     members = [member for member in union_members(union) if member is not msgspec.UnsetType]
-    # Unknown fields are ignored, so a member with few fields would also accept the data of a larger one.
+    # Unknown fields are ignored, so a member with few fields would also accept the data of a larger
+    # one.
     fields = {member: field_types(member).keys() for member in members}
 
     def decode(data: bytes) -> Any:
@@ -144,14 +156,20 @@ def _class_decoder(annotation: Any) -> Decoder:
         (name, _supported(hint), msgspec.NODEFAULT if name in required else msgspec.UNSET)
         for name, hint in field_types(annotation).items()
     ]
-    decode_fields = _msgspec_decoder(msgspec.defstruct(cls.__name__, fields, kw_only=True, **options))
-    not_in_init = {name for name, field in getattr(cls, "__dataclass_fields__", {}).items() if not field.init}
+    decode_fields = _msgspec_decoder(
+        msgspec.defstruct(cls.__name__, fields, kw_only=True, **options)
+    )
+    not_in_init = {
+        name for name, field in getattr(cls, "__dataclass_fields__", {}).items() if not field.init
+    }
 
     def decode(data: bytes) -> Any:
         values = msgspec.structs.asdict(decode_fields(data))
         present = {name for name, value in values.items() if value is not msgspec.UNSET}
         try:
-            instance = cls(**{name: values[name] for name in values if name in present - not_in_init})
+            instance = cls(
+                **{name: values[name] for name in values if name in present - not_in_init}
+            )
         except TypeError as error:
             raise ValueError(str(error)) from error
         for name in present & not_in_init:

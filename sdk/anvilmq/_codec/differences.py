@@ -47,8 +47,17 @@ def find(sent: Any, received: Any, path: str = "$") -> Iterator[Difference]:
     """Yield the differences, outermost first. Instances are compared by their fields, so they need no `__eq__`."""
     if is_equal(sent, received) or isinstance(sent, msgspec.Raw) or sent is msgspec.UNSET:
         return
-    if isinstance(sent, float) and not math.isfinite(sent) and (received is None or received is _MISSING):
-        yield Difference(Kind.NOT_FINITE, path, f"JSON cannot represent {sent}. Send None or a string instead", float)
+    if (
+        isinstance(sent, float)
+        and not math.isfinite(sent)
+        and (received is None or received is _MISSING)
+    ):
+        yield Difference(
+            Kind.NOT_FINITE,
+            path,
+            f"JSON cannot represent {sent}. Send None or a string instead",
+            float,
+        )
     elif (fields := _fields(sent)) is not None:
         yield from _find_in_fields(sent, fields, received, path)
     elif isinstance(sent, _SEQUENCES):
@@ -56,22 +65,35 @@ def find(sent: Any, received: Any, path: str = "$") -> Iterator[Difference]:
         if type(sent) is not type(received) or len(sent) != len(items):
             yield _changed(Kind.VALUE, path, sent, received)
         for index, item in enumerate(sent):
-            yield from find(item, items[index] if index < len(items) else _MISSING, f"{path}[{index}]")
-    elif type(sent) is not type(received) or is_equal(sent, sent):  # A NaN that was preserved is not a change.
+            yield from find(
+                item, items[index] if index < len(items) else _MISSING, f"{path}[{index}]"
+            )
+    elif type(sent) is not type(received) or is_equal(
+        sent, sent
+    ):  # A NaN that was preserved is not a change.
         yield _changed(Kind.VALUE, path, sent, received)
 
 
-def _find_in_fields(sent: object, fields: Mapping[Any, Any], received: object, path: str) -> Iterator[Difference]:
+def _find_in_fields(
+    sent: object, fields: Mapping[Any, Any], received: object, path: str
+) -> Iterator[Difference]:
     counterparts = _fields(received) or {}
     if isinstance(sent, Mapping) and isinstance(received, Mapping):
         if fields.keys() != counterparts.keys():
             if _keys_collide(fields):
-                yield Difference(Kind.KEY_COLLISION, path, "two keys have the same JSON form. Use string keys", dict)
+                yield Difference(
+                    Kind.KEY_COLLISION,
+                    path,
+                    "two keys have the same JSON form. Use string keys",
+                    dict,
+                )
             yield Difference(Kind.VALUE, path, "the dict arrives with different keys", dict)
             if len(fields) == len(counterparts):
                 counterparts = dict(zip(fields, counterparts.values(), strict=True))
     elif type(sent) is not type(received):
-        untyped = isinstance(sent, Mapping) or isinstance(received, Mapping) or _fields(received) is None
+        untyped = (
+            isinstance(sent, Mapping) or isinstance(received, Mapping) or _fields(received) is None
+        )
         yield _changed(Kind.REPRESENTATION if untyped else Kind.CLASS, path, sent, received)
     for name, value in fields.items():
         yield from find(value, counterparts.get(name, _MISSING), f"{path}.{name}")

@@ -15,24 +15,31 @@ _SECRET_MASK: Final = b'"**********"'
 
 
 def contains_model(annotation: object) -> bool:
-    return hasattr(annotation, "__pydantic_validator__") or any(map(contains_model, typing.get_args(annotation)))
+    return hasattr(annotation, "__pydantic_validator__") or any(
+        map(contains_model, typing.get_args(annotation))
+    )
 
 
 def encode(model: Any) -> bytes:
     """Serialize a model in a form that decodes to an equal model.
 
-    The model's default JSON is preferred, because other consumers expect it and the broker compares those bytes when an
-    idempotency key is reused. Aliases, computed fields and `Json` fields can make it unreadable, in which case a
-    round-trip form is used.
+    The model's default JSON is preferred, because other consumers expect it and the broker compares
+    those bytes when an idempotency key is reused. Aliases, computed fields and `Json` fields can
+    make it unreadable, in which case a round-trip form is used.
     """
     serializer = model.__pydantic_serializer__
     default: bytes = serializer.to_json(model)
-    if _SECRET_MASK in default and (path := next(_secret_paths(serializer.to_python(model)), None)) is not None:
+    if (
+        _SECRET_MASK in default
+        and (path := next(_secret_paths(serializer.to_python(model)), None)) is not None
+    ):
         raise ValueError(
             f"{type(model).__name__}{path} is a secret and would be stored as asterisks. "
             "Send a reference to it instead, or add a field_serializer that returns get_secret_value()"
         )
-    alternatives = [serializer.to_json(model, round_trip=True, by_alias=by_alias) for by_alias in (False, True)]
+    alternatives = [
+        serializer.to_json(model, round_trip=True, by_alias=by_alias) for by_alias in (False, True)
+    ]
     candidates: list[bytes] = list(dict.fromkeys([default, *alternatives]))
     if len(candidates) == 1:
         return default
@@ -44,8 +51,8 @@ def encode(model: Any) -> bytes:
             readable.append(data)
             if decoded == model:
                 return data
-    # No encoding gave an equal model, which is normal with excluded fields, private attributes or validators that
-    # transform their input. Use the first one that can be decoded.
+    # No encoding gave an equal model, which is normal with excluded fields, private attributes or
+    # validators that transform their input. Use the first one that can be decoded.
     return readable[0] if readable else default
 
 
@@ -78,7 +85,11 @@ def _validation_options() -> dict[str, Any]:
     from pydantic import BaseModel
 
     # Before pydantic 2.11 only aliases are accepted, and `encode` selects the aliased form.
-    return {"by_name": True} if "by_name" in inspect.signature(BaseModel.model_validate).parameters else {}
+    return (
+        {"by_name": True}
+        if "by_name" in inspect.signature(BaseModel.model_validate).parameters
+        else {}
+    )
 
 
 def _secret_paths(value: object, path: str = "") -> Iterator[str]:

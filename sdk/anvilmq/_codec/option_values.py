@@ -75,7 +75,9 @@ def one_of(enum: Any) -> Callable[[object], int]:
 
 
 def string_map(value: object) -> dict[str, object]:
-    if not isinstance(value, Mapping) or not all(isinstance(text, str) for pair in value.items() for text in pair):
+    if not isinstance(value, Mapping) or not all(
+        isinstance(text, str) for pair in value.items() for text in pair
+    ):
         raise TypeError(f"must be a mapping of strings to strings, got {value!r}")
     return dict(value)
 
@@ -83,7 +85,8 @@ def string_map(value: object) -> dict[str, object]:
 def option_error(option: str, error: TypeError | ValueError) -> TypeError | ValueError:
     """Prefix an error message with the option's name.
 
-    The result uses the base class, because subclasses such as UnicodeEncodeError cannot be built from a message.
+    The result uses the base class, because subclasses such as UnicodeEncodeError cannot be built
+    from a message.
     """
     kind = TypeError if isinstance(error, TypeError) else ValueError
     return kind(f"{option}: {error}")
@@ -91,4 +94,8 @@ def option_error(option: str, error: TypeError | ValueError) -> TypeError | Valu
 
 def storable_text(value: str, max_bytes: int) -> str:
     """Truncate text, and replace NUL characters and lone surrogates, which the broker cannot store."""
-    return str.replace(value, "\0", "\ufffd").encode(errors="replace")[:max_bytes].decode(errors="ignore")
+    return (
+        str.replace(value, "\0", "\ufffd")
+        .encode(errors="replace")[:max_bytes]
+        .decode(errors="ignore")
+    )

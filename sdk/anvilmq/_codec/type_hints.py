@@ -27,12 +27,18 @@ def resolve(fn: Callable[..., Any], name: str, owner: str) -> Any:
         TypeError: The annotation cannot be resolved. `owner` names the function in the message.
     """
     declared = signature(fn)
-    annotation = declared.return_annotation if name == "return" else declared.parameters[name].annotation
+    annotation = (
+        declared.return_annotation if name == "return" else declared.parameters[name].annotation
+    )
     if annotation is declared.empty:
         return Any
     function = inspect.unwrap(fn.func if isinstance(fn, functools.partial) else fn)
-    namespace = getattr(function, "__globals__", None) or getattr(inspect.getmodule(function), "__dict__", {})
-    type_parameters = {parameter.__name__: parameter for parameter in getattr(function, "__type_params__", ())}
+    namespace = getattr(function, "__globals__", None) or getattr(
+        inspect.getmodule(function), "__dict__", {}
+    )
+    type_parameters = {
+        parameter.__name__: parameter for parameter in getattr(function, "__type_params__", ())
+    }
     holder = types.SimpleNamespace(__annotations__={name: annotation})
     try:
         return typing.get_type_hints(holder, namespace, type_parameters)[name]

@@ -36,28 +36,40 @@ class DurableCalls:
 
     @overload
     async def step(
-        self, name: str | StepOptions, fn: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+        self,
+        name: str | StepOptions,
+        fn: Callable[P, Awaitable[T]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
     ) -> T: ...
     @overload
-    async def step(self, name: str | StepOptions, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
-    async def step(self, name: str | StepOptions, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    async def step(
+        self, name: str | StepOptions, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    async def step(
+        self, name: str | StepOptions, fn: Callable[..., Any], /, *args: Any, **kwargs: Any
+    ) -> Any:
         """Call `fn(*args, **kwargs)` and save its result, or return the result that an earlier run saved.
 
-        The result is durable when this returns. If the worker crashes before then, the step runs again, so pass an
-        idempotency key to any system that supports one.
+        The result is durable when this returns. If the worker crashes before then, the step runs
+        again, so pass an idempotency key to any system that supports one.
 
-        If the function raises, it is tried again with the job's `max_attempts` and backoff. Its last exception is saved,
-        and every later run gets an exception of the same class. If the handler does not catch it, the job fails.
+        If the function raises, it is tried again with the job's `max_attempts` and backoff. Its
+        last exception is saved, and every later run gets an exception of the same class. If the
+        handler does not catch it, the job fails.
 
         Args:
-            name: A name of up to 128 bytes that is unique within the job. In a loop, include the index. Pass
-                `StepOptions` instead to give the step its own retry policy or a timeout.
+            name: A name of up to 128 bytes that is unique within the job. In a loop, include the
+                index. Pass `StepOptions` instead to give the step its own retry policy or a
+                timeout.
             fn: The function to call. Its result is awaited if it is awaitable.
             *args: Positional arguments for `fn`.
             **kwargs: Keyword arguments for `fn`.
 
         Returns:
-            The saved result, decoded to the return annotation of `fn`. Without an annotation, it is plain JSON data.
+            The saved result, decoded to the return annotation of `fn`. Without an annotation, it is
+            plain JSON data.
 
         Raises:
             StepFailed: The step failed with an exception that cannot be rebuilt in later runs.
@@ -68,11 +80,15 @@ class DurableCalls:
         """
         return await drive(Step(self._run, name, fn, args, kwargs).result())
 
-    def step_sync(self, name: str | StepOptions, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def step_sync(
+        self, name: str | StepOptions, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Blocking version of `step`, for code that is not running in an event loop."""
         run = self._blocking("step")
         if inspect.iscoroutinefunction(fn):
-            raise run.permanent(TypeError(f"step {name!r} is an async function. Use `await job.step()` for it."))
+            raise run.permanent(
+                TypeError(f"step {name!r} is an async function. Use `await job.step()` for it.")
+            )
         return cast("T", drive_sync(Step(run, name, fn, args, kwargs).result()))
 
     async def sleep(self, name: str, duration: Duration | datetime) -> None:
@@ -82,8 +98,8 @@ class DurableCalls:
 
         Args:
             name: A name that is unique within the job.
-            duration: How long to sleep, such as "7d", or the time at which to continue. Only the first run that gets
-                here uses it. A time in the past ends the sleep immediately.
+            duration: How long to sleep, such as "7d", or the time at which to continue. Only the
+                first run that gets here uses it. A time in the past ends the sleep immediately.
         """
         await drive(waits.sleep(self._run, name, duration))
 
@@ -92,7 +108,9 @@ class DurableCalls:
         drive_sync(waits.sleep(self._blocking("sleep"), name, duration))
 
     @overload
-    async def wait_for_signal(self, signal: str, *, timeout: Duration | None = None, name: str = "") -> Any: ...
+    async def wait_for_signal(
+        self, signal: str, *, timeout: Duration | None = None, name: str = ""
+    ) -> Any: ...
     @overload
     async def wait_for_signal(
         self, signal: str, value_type: type[T], *, timeout: Duration | None = None, name: str = ""
@@ -102,23 +120,35 @@ class DurableCalls:
     ) -> Any:
         """Suspend the job until it has received a signal. A signal that arrived earlier is returned immediately.
 
-        A signal has one permanent value. For an event that can happen more than once, use `receive`.
+        A signal has one permanent value. For an event that can happen more than once, use
+        `receive`.
 
         Args:
             signal: The name that the sender passes to `Anvil.signal` or `anvilmq job signal`.
-            value_type: The type to decode the signal's value to. A value of another type is set aside.
+            value_type: The type to decode the signal's value to. A value of another type is set
+                aside.
             timeout: How long to wait, or None for no limit.
-            name: A name that is unique within the job. It defaults to `signal`, so set it to wait again after a timeout.
+            name: A name that is unique within the job. It defaults to `signal`, so set it to wait
+                again after a timeout.
 
         Returns:
-            The signal's value, or None after a timeout. A signal that was sent without a value is True.
+            The signal's value, or None after a timeout. A signal that was sent without a value is
+            True.
         """
         return await drive(
-            _value(self._run, types.CHECKPOINT_KIND_SIGNAL_WAIT, name or signal, {signal: value_type}, timeout)
+            _value(
+                self._run,
+                types.CHECKPOINT_KIND_SIGNAL_WAIT,
+                name or signal,
+                {signal: value_type},
+                timeout,
+            )
         )
 
     @overload
-    def wait_for_signal_sync(self, signal: str, *, timeout: Duration | None = None, name: str = "") -> Any: ...
+    def wait_for_signal_sync(
+        self, signal: str, *, timeout: Duration | None = None, name: str = ""
+    ) -> Any: ...
     @overload
     def wait_for_signal_sync(
         self, signal: str, value_type: type[T], *, timeout: Duration | None = None, name: str = ""
@@ -128,7 +158,15 @@ class DurableCalls:
     ) -> Any:
         """Blocking version of `wait_for_signal`, for code that is not running in an event loop."""
         run = self._blocking("wait_for_signal")
-        return drive_sync(_value(run, types.CHECKPOINT_KIND_SIGNAL_WAIT, name or signal, {signal: value_type}, timeout))
+        return drive_sync(
+            _value(
+                run,
+                types.CHECKPOINT_KIND_SIGNAL_WAIT,
+                name or signal,
+                {signal: value_type},
+                timeout,
+            )
+        )
 
     @overload
     async def receive(self, name: str, message: str, *, timeout: Duration | None = None) -> Any: ...
@@ -136,19 +174,27 @@ class DurableCalls:
     async def receive(
         self, name: str, message: str, value_type: type[T], *, timeout: Duration | None = None
     ) -> T | None: ...
-    async def receive(self, name: str, message: str, value_type: Any = Any, *, timeout: Duration | None = None) -> Any:
+    async def receive(
+        self, name: str, message: str, value_type: Any = Any, *, timeout: Duration | None = None
+    ) -> Any:
         """Consume the oldest unread message with a given name. Suspend the job until there is one.
 
         Args:
             name: A name for this wait that is unique within the job. In a loop, include the index.
             message: The name that the sender passes to `Anvil.send` or `anvilmq job send`.
-            value_type: The type to decode the message's value to. A value of another type is set aside.
+            value_type: The type to decode the message's value to. A value of another type is set
+                aside.
             timeout: How long to wait, or None for no limit.
 
         Returns:
-            The message's value, or None after a timeout. A message that was sent without a value is True.
+            The message's value, or None after a timeout. A message that was sent without a value is
+            True.
         """
-        return await drive(_value(self._run, types.CHECKPOINT_KIND_MESSAGE_WAIT, name, {message: value_type}, timeout))
+        return await drive(
+            _value(
+                self._run, types.CHECKPOINT_KIND_MESSAGE_WAIT, name, {message: value_type}, timeout
+            )
+        )
 
     @overload
     def receive_sync(self, name: str, message: str, *, timeout: Duration | None = None) -> Any: ...
@@ -156,19 +202,28 @@ class DurableCalls:
     def receive_sync(
         self, name: str, message: str, value_type: type[T], *, timeout: Duration | None = None
     ) -> T | None: ...
-    def receive_sync(self, name: str, message: str, value_type: Any = Any, *, timeout: Duration | None = None) -> Any:
+    def receive_sync(
+        self, name: str, message: str, value_type: Any = Any, *, timeout: Duration | None = None
+    ) -> Any:
         """Blocking version of `receive`, for code that is not running in an event loop."""
         run = self._blocking("receive")
-        return drive_sync(_value(run, types.CHECKPOINT_KIND_MESSAGE_WAIT, name, {message: value_type}, timeout))
+        return drive_sync(
+            _value(run, types.CHECKPOINT_KIND_MESSAGE_WAIT, name, {message: value_type}, timeout)
+        )
 
     async def wait_for_any(
-        self, name: str, signals: Iterable[str] | Mapping[str, Any], *, timeout: Duration | None = None
+        self,
+        name: str,
+        signals: Iterable[str] | Mapping[str, Any],
+        *,
+        timeout: Duration | None = None,
     ) -> Received | None:
         """Suspend the job until it has one of several signals or messages, and return the one that arrived first.
 
         Args:
             name: A name for this wait that is unique within the job.
-            signals: Up to 32 names of signals or messages, or a mapping from each name to the type of its value.
+            signals: Up to 32 names of signals or messages, or a mapping from each name to the type
+                of its value.
             timeout: How long to wait, or None for no limit.
 
         Returns:
@@ -177,7 +232,11 @@ class DurableCalls:
         return await drive(_any(self._run, name, signals, timeout))
 
     def wait_for_any_sync(
-        self, name: str, signals: Iterable[str] | Mapping[str, Any], *, timeout: Duration | None = None
+        self,
+        name: str,
+        signals: Iterable[str] | Mapping[str, Any],
+        *,
+        timeout: Duration | None = None,
     ) -> Received | None:
         """Blocking version of `wait_for_any`, for code that is not running in an event loop."""
         return drive_sync(_any(self._blocking("wait_for_any"), name, signals, timeout))
@@ -216,8 +275,9 @@ class DurableCalls:
     async def compensate_on_cancel(self, timeout: Duration = "1h") -> None:
         """Let this handler undo its work if the job is cancelled from now on.
 
-        The handler then runs again, and the step or wait that it had reached raises `CancelRequested`. It can use more
-        steps, waits and calls in an `except` or `finally` block. The job is cancelled when the handler ends.
+        The handler then runs again, and the step or wait that it had reached raises
+        `CancelRequested`. It can use more steps, waits and calls in an `except` or `finally` block.
+        The job is cancelled when the handler ends.
 
         Args:
             timeout: The time limit for compensation. The job fails if it is exceeded.
@@ -231,8 +291,8 @@ class DurableCalls:
     async def patched(self, name: str) -> bool:
         """Return whether this job takes a change of the handler's code. The decision is saved with the job.
 
-        It is False only for a job that passed this point before the change. Once it is True, code that lacks this call
-        holds the job instead of running it. Do not call it inside a step.
+        It is False only for a job that passed this point before the change. Once it is True, code
+        that lacks this call holds the job instead of running it. Do not call it inside a step.
 
         Args:
             name: A name for the change. It has one decision for each job, even in a loop.
@@ -276,7 +336,11 @@ class DurableCalls:
 
 
 def _value(
-    run: Run, kind: types.CheckpointKind, name: str, value_types: Mapping[str, Any], timeout: Duration | None
+    run: Run,
+    kind: types.CheckpointKind,
+    name: str,
+    value_types: Mapping[str, Any],
+    timeout: Duration | None,
 ) -> Routine[Any]:
     received = yield from waits.receive(run, kind, name, value_types, timeout)
     return None if received is None else received.value

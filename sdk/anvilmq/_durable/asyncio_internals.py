@@ -1,7 +1,8 @@
 """The only module that uses asyncio's private names.
 
-asyncio has no public way to ask what a task is waiting for. If a name is missing, these functions find nothing, and a
-branch could then swallow a cancellation. A worker therefore calls `verify` at its start.
+asyncio has no public way to ask what a task is waiting for. If a name is missing, these functions
+find nothing, and a branch could then swallow a cancellation. A worker therefore calls `verify` at
+its start.
 """
 
 from __future__ import annotations
@@ -48,7 +49,9 @@ def is_armed(timeout: asyncio.Timeout) -> bool:
 
 def raise_unwrapped(group: asyncio.TaskGroup, kind: type[BaseException]) -> None:
     """Make a task group raise errors of this class as they are, instead of in an exception group."""
-    vars(group)["_is_base_error"] = lambda error: isinstance(error, kind | SystemExit | KeyboardInterrupt)
+    vars(group)["_is_base_error"] = lambda error: isinstance(
+        error, kind | SystemExit | KeyboardInterrupt
+    )
 
 
 async def verify() -> None:
@@ -78,10 +81,16 @@ async def _probe() -> dict[str, bool]:
 
     try:
         async with asyncio.timeout(86_400) as timeout, asyncio.TaskGroup() as group:
-            gathering, racing = group.create_task(gather()), group.create_task(asyncio.wait([blocker]))
+            gathering, racing = (
+                group.create_task(gather()),
+                group.create_task(asyncio.wait([blocker])),
+            )
             await asyncio.sleep(0)
             waiter, innermost = waiter_of(gathering), racing.get_coro().cr_await  # type: ignore[union-attr]
-            owners = [getattr(call, "__self__", None) for call, _ in callbacks_of(waiter) + callbacks_of(racing)]
+            owners = [
+                getattr(call, "__self__", None)
+                for call, _ in callbacks_of(waiter) + callbacks_of(racing)
+            ]
             works["Task"] = gathering in owners and group in owners
             works["gather"] = gathered_by(waiter) == [blocker]
             works["wait"] = list(raced_in(innermost.cr_frame) or ()) == [blocker]

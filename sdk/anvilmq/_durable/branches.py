@@ -16,7 +16,14 @@ from contextvars import Context, ContextVar
 from types import FrameType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from anvilmq._durable.asyncio_internals import callbacks_of, gathered_by, is_armed, raced_in, raise_unwrapped, waiter_of
+from anvilmq._durable.asyncio_internals import (
+    callbacks_of,
+    gathered_by,
+    is_armed,
+    raced_in,
+    raise_unwrapped,
+    waiter_of,
+)
 from anvilmq._producer.running_job import RUNNING_JOB
 
 AWAITED_S: Final = 60.0
@@ -49,7 +56,8 @@ class Survey(NamedTuple):
     """The states of the tasks of a run.
 
     Attributes:
-        joining: The tasks that wait only for other branches, each with the members of the task group that it is leaving.
+        joining: The tasks that wait only for other branches, each with the members of the task
+            group that it is leaving.
         racing: The tasks in `asyncio.wait`.
         timer: The asyncio function that has put a timeout on a wait, if any.
     """
@@ -90,17 +98,27 @@ class _TaskFactory:
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
         previous = self._previous
-        task = previous(loop, coroutine, **options) if previous else asyncio.Task(coroutine, loop=loop, **options)
+        task = (
+            previous(loop, coroutine, **options)
+            if previous
+            else asyncio.Task(coroutine, loop=loop, **options)
+        )
         context: Context | None = options.get("context")
         job: Any = RUNNING_JOB.get(None) if context is None else context.get(RUNNING_JOB)
         attempt = None if job is None else job._attempt  # noqa: SLF001
-        if attempt is not None and not attempt.finished and getattr(IN_STEP.get(), "attempt", None) is not attempt:
+        if (
+            attempt is not None
+            and not attempt.finished
+            and getattr(IN_STEP.get(), "attempt", None) is not attempt
+        ):
             attempt.branches = attempt.branches or Branches()
             attempt.branches.add(task)
         return task
 
 
-def survey(coroutines: dict[Task, Any], idle: Iterable[Task], awaited: set[Task], package: str) -> Survey:
+def survey(
+    coroutines: dict[Task, Any], idle: Iterable[Task], awaited: set[Task], package: str
+) -> Survey:
     """Classify a run's tasks.
 
     Args:
@@ -112,7 +130,9 @@ def survey(coroutines: dict[Task, Any], idle: Iterable[Task], awaited: set[Task]
     idle, timer = set(idle), ""
     stacks = {task: list(_frames(coroutine)) for task, coroutine in coroutines.items()}
     wakers = functools.cache(lambda: _wakers(stacks))
-    joins = {task: _joined(task, frames, wakers) for task, frames in stacks.items() if task not in idle}
+    joins = {
+        task: _joined(task, frames, wakers) for task, frames in stacks.items() if task not in idle
+    }
     relevant, pending = set[Task](), list(awaited)
     while pending:
         if (task := pending.pop()) in stacks and task not in relevant:
@@ -123,17 +143,27 @@ def survey(coroutines: dict[Task, Any], idle: Iterable[Task], awaited: set[Task]
         own = [frame for frame in frames if not _is_library(frame, package)]
         if task not in relevant and not own:
             continue  # For example, the maintenance task of a connection pool.
-        if task in idle or ((joined := joins[task]) is not None and all(future in stacks for future in joined)):
-            timer = timer or next(filter(None, map(_timer_name, frames)), "") or _timeout_block(coroutines[task])
+        if task in idle or (
+            (joined := joins[task]) is not None and all(future in stacks for future in joined)
+        ):
+            timer = (
+                timer
+                or next(filter(None, map(_timer_name, frames)), "")
+                or _timeout_block(coroutines[task])
+            )
             if task not in idle:
                 is_group = any(frame.f_code.co_name == "__aexit__" for frame in frames)
                 joining[task] = list(joins[task] or ()) if is_group else []
             continue
         # Network libraries use locks and events too, so only those of the handler's own code count.
-        callers = [frame for frame in frames if _module(frame) not in ("asyncio.locks", "asyncio.queues")]
+        callers = [
+            frame for frame in frames if _module(frame) not in ("asyncio.locks", "asyncio.queues")
+        ]
         is_locked = 0 < len(callers) < len(frames) and callers[-1] in own
         limit_s = LOCKED_S if is_locked else AWAITED_S if task in relevant else BACKGROUND_S
-        location = f"{own[-1].f_code.co_qualname}, line {own[-1].f_lineno}" if own else task.get_name()
+        location = (
+            f"{own[-1].f_code.co_qualname}, line {own[-1].f_lineno}" if own else task.get_name()
+        )
         busy.append(Busy(task, limit_s, location, task in relevant))
     racing = [task for task in relevant if stacks[task] and raced_in(stacks[task][-1])]
     return Survey(busy, joining, racing, timer)
@@ -145,11 +175,15 @@ def interrupt_race(task: Task, error: BaseException) -> None:
         waiter.set_exception(error)
 
 
-def raise_at_joins(joining: dict[Task, list[Task]], tasks: set[Task], kind: type[BaseException]) -> None:
+def raise_at_joins(
+    joining: dict[Task, list[Task]], tasks: set[Task], kind: type[BaseException]
+) -> None:
     """Make each task raise this exception when its wait for other branches ends, instead of receiving their results."""
     for task, members in joining.items():
         _raise_on_wakeup(task, kind, members)
-    owners = (getattr(callback, "__self__", None) for task in tasks for callback, _ in callbacks_of(task))
+    owners = (
+        getattr(callback, "__self__", None) for task in tasks for callback, _ in callbacks_of(task)
+    )
     for group in {owner for owner in owners if isinstance(owner, asyncio.TaskGroup)}:
         raise_unwrapped(group, kind)
 
@@ -162,7 +196,9 @@ def _raise_on_wakeup(task: Task, kind: type[BaseException], members: list[Task])
             if members:
                 _raise_on_wakeup(task, kind, members)
             return
-        ended = (future for future in (waiter, *members) if future.done() and not future.cancelled())
+        ended = (
+            future for future in (waiter, *members) if future.done() and not future.cancelled()
+        )
         # The failure of a branch's compensation must reach the handler instead.
         if not any(isinstance(future.exception(), Exception) for future in ended):
             waiter = task.get_loop().create_future()
@@ -182,7 +218,9 @@ def _wakers(tasks: Iterable[Task]) -> dict[Any, list[Task]]:
     for task in tasks:
         futures: list[Any] = [task]
         for future in futures:
-            for woken in _futures_in([callback for callback, _ in callbacks_of(future)], _CALLBACK_DEPTH):
+            for woken in _futures_in(
+                [callback for callback, _ in callbacks_of(future)], _CALLBACK_DEPTH
+            ):
                 if woken not in futures and not isinstance(woken, asyncio.Task):
                     futures.append(woken)
                     wakers[woken].append(task)
@@ -214,7 +252,9 @@ def _frames(awaiting: Any) -> Iterator[FrameType]:
         awaiting = awaiting.cr_await
 
 
-def _joined(task: Task, frames: list[FrameType], wakers: Callable[[], dict[Any, list[Task]]]) -> list[Any] | None:
+def _joined(
+    task: Task, frames: list[FrameType], wakers: Callable[[], dict[Any, list[Task]]]
+) -> list[Any] | None:
     """Return the unfinished futures that the task is waiting for, or None if it is ready to run."""
     waiter = waiter_of(task)
     if waiter is None or waiter.done():
@@ -224,7 +264,9 @@ def _joined(task: Task, frames: list[FrameType], wakers: Callable[[], dict[Any, 
     return [
         joined
         for future in futures
-        for joined in ([future] if isinstance(future, asyncio.Task) else wakers().get(future, [future]))
+        for joined in (
+            [future] if isinstance(future, asyncio.Task) else wakers().get(future, [future])
+        )
     ]
 
 
@@ -247,7 +289,8 @@ def _timeout_block(awaiting: Any) -> str:
     """Return "asyncio.timeout" if a coroutine is in such a block. Its frame then refers to the context manager."""
     while getattr(awaiting, "cr_frame", None) is not None:
         for value in gc.get_referents(awaiting):
-            # Before Python 3.14, the frame holds a bound method. A variable can refer to a block that has ended.
+            # Before Python 3.14, the frame holds a bound method. A variable can refer to a block
+            # that has ended.
             timer = value.__self__ if type(value) is MethodType else value
             if type(timer) is asyncio.Timeout and is_armed(timer):
                 return "asyncio.timeout"
@@ -261,4 +304,6 @@ def _module(frame: FrameType) -> str:
 
 def _is_library(frame: FrameType, package: str) -> bool:
     top = _module(frame).partition(".")[0]
-    return top != package and (top.startswith("anvilmq") or frame.f_code.co_filename.startswith(_LIBRARY_PATHS))
+    return top != package and (
+        top.startswith("anvilmq") or frame.f_code.co_filename.startswith(_LIBRARY_PATHS)
+    )

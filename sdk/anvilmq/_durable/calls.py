@@ -40,25 +40,37 @@ def call(run: Run, name: str, spec: Spec[T] | CalledFlow) -> Routine[T]:
             subject = f"the result of call {name!r}"
             result_type = spec.ref.result_type if isinstance(spec, Spec) else Any
             is_first = not (stored.turn or run.attempt.definition.strict)
-            result = run.decode_result(subject, child.value, child.value_content_type, result_type, is_first=is_first)
+            result = run.decode_result(
+                subject, child.value, child.value_content_type, result_type, is_first=is_first
+            )
             return cast("T", (yield from result))
         run.leave_history()  # The child is running again after a manual retry.
     return (yield from run.park(wire.Wait(kind=kind, name=name)))
 
 
-def _first_outcome(run: Run, stored: types.Checkpoint, after_turn: int) -> Routine[flows.ChildValue]:
+def _first_outcome(
+    run: Run, stored: types.Checkpoint, after_turn: int
+) -> Routine[flows.ChildValue]:
     """Save the order in which the handler sees the child end, and the child's failure."""
     replay = run.replay
-    # A call that finished before its caller was cancelled still returns, so that the handler can undo it.
+    # A call that finished before its caller was cancelled still returns, so that the handler can
+    # undo it.
     despite_cancel = replay.cancelling and not replay.cancel_turn
     if despite_cancel and replay.compensation:
         state = (yield from _find_child(run, stored.name)).state
-        was_stopped = run.attempt.definition.strict and stored.ended_at_ms >= replay.compensation.created_at_ms
-        despite_cancel = state == types.JOB_STATE_COMPLETED or not (was_stopped or state == types.JOB_STATE_CANCELLED)
+        was_stopped = (
+            run.attempt.definition.strict
+            and stored.ended_at_ms >= replay.compensation.created_at_ms
+        )
+        despite_cancel = state == types.JOB_STATE_COMPLETED or not (
+            was_stopped or state == types.JOB_STATE_CANCELLED
+        )
     yield from run.start(stored.ended_at_ms, despite_cancel=despite_cancel)
     with replay.new_turn() as turn:
         child = yield from _find_child(run, stored.name)
-        outcome = wire.StepResult(kind=stored.kind, name=stored.name, turn=turn, after_turn=after_turn)
+        outcome = wire.StepResult(
+            kind=stored.kind, name=stored.name, turn=turn, after_turn=after_turn
+        )
         has_failed = child.state != types.JOB_STATE_COMPLETED
         if has_failed and not child.finish_reason:
             return child  # It has been retried since this run began.
@@ -66,7 +78,9 @@ def _first_outcome(run: Run, stored: types.Checkpoint, after_turn: int) -> Routi
             outcome.status = types.CHECKPOINT_STATUS_FAILED
             outcome.error.type = child.error.type
             outcome.error.message = storable_text(child.error.message, _MAX_SAVED_MESSAGE_BYTES)
-            summary = flows.ChildValue(job_id=child.job_id, state=child.state, finish_reason=child.finish_reason)
+            summary = flows.ChildValue(
+                job_id=child.job_id, state=child.state, finish_reason=child.finish_reason
+            )
             outcome.value = summary.SerializeToString()
         if run.saves_outcomes:
             with replay.running():
@@ -85,7 +99,9 @@ def _replay_outcome(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildVa
         child = flows.ChildValue.FromString(stored.value)
         child.key = stored.name
         current = (yield from _children(run)).get(stored.name)
-        is_same = current is not None and current.error.message.startswith(stored.error.message.rstrip(".…"))
+        is_same = current is not None and current.error.message.startswith(
+            stored.error.message.rstrip(".…")
+        )
         child.error.CopyFrom(current.error if current and is_same else stored.error)
     yield from run.replay.receive_turn(stored.turn)
     if child.state != types.JOB_STATE_COMPLETED and child.finish_reason:
@@ -103,7 +119,9 @@ def _failed(run: Run, turn: int, child: flows.ChildValue) -> Exception:
 def _find_child(run: Run, name: str) -> Routine[flows.ChildValue]:
     if (child := (yield from _children(run)).get(name)) is None:
         remedy = "Run `anvilmq job retry --restart` to start this job afresh."
-        raise run.permanent(errors.JobNotFound(f"the job that call {name!r} added was deleted. {remedy}"))
+        raise run.permanent(
+            errors.JobNotFound(f"the job that call {name!r} added was deleted. {remedy}")
+        )
     return child
 
 
@@ -125,8 +143,13 @@ def _add(run: Run, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
     middleware = attempt.definition.app.middleware
     specs = [spec] if isinstance(spec, Spec) else list(spec._specs.values())  # noqa: SLF001
     try:
-        with run.replay.running(), enqueuing(middleware, "add_children", specs) as (enqueue, prepared):
-            request = flow_calls.merge_under(lease, {name: prepared[0]} if isinstance(spec, Spec) else {})
+        with (
+            run.replay.running(),
+            enqueuing(middleware, "add_children", specs) as (enqueue, prepared),
+        ):
+            request = flow_calls.merge_under(
+                lease, {name: prepared[0]} if isinstance(spec, Spec) else {}
+            )
             if not isinstance(spec, Spec):
                 spec._put(request.children.add(key=name), prepared)  # noqa: SLF001
             request.call = True
@@ -158,7 +181,10 @@ class _Requests:
     async def fetch_children(self) -> None:
         async with self._lock:
             if self.children is None:
-                self.children = {child.key: child for child in await flow_calls.get_children(self.client, self._job_id)}
+                self.children = {
+                    child.key: child
+                    for child in await flow_calls.get_children(self.client, self._job_id)
+                }
 
     async def add(self, request: flows.AddFlowMergeRequest) -> str:
         """Add one call, together with those that are waiting for their turn. Return the ID of its job."""

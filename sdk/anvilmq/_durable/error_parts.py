@@ -1,6 +1,7 @@
 """Saves the attributes of an exception that are not plain JSON, and reports reads of those that were omitted.
 
-Nested objects keep only numbers, flags, enums and error codes, because their free text may contain credentials.
+Nested objects keep only numbers, flags, enums and error codes, because their free text may contain
+credentials.
 """
 
 from __future__ import annotations
@@ -21,7 +22,16 @@ _MAX_MEMBERS: Final = 64
 _CODE_NAME: Final = re.compile(r"_?(error_?|status_?|pg)?code|status|sqlstate", re.IGNORECASE)
 _CODE: Final = re.compile(r"[\w.-]{1,64}")
 _REQUEST_DATA: Final = re.compile(r"_?(request|config|headers|cookies|params|auth)")
-_REPORTERS: Final = ("anvilmq", "sentry_sdk", "opentelemetry", "structlog", "loguru", "rich", "inspect", "copy")
+_REPORTERS: Final = (
+    "anvilmq",
+    "sentry_sdk",
+    "opentelemetry",
+    "structlog",
+    "loguru",
+    "rich",
+    "inspect",
+    "copy",
+)
 _OMITTED: Final = "_anvilmq_omitted"
 _UNSET: Final[Any] = object()
 
@@ -40,15 +50,24 @@ def save(name: str, value: Any, depth: int = 2) -> Part | None:
     """Return what can be kept of an attribute, or None."""
     if isinstance(value, enum.Enum):
         kind = type(value)
-        return Part(value.value if isinstance(value, enum.Flag) else value.name, (kind.__module__, kind.__qualname__))
-    if value is None or type(value) in (bool, int) or (type(value) is float and math.isfinite(value)):
+        return Part(
+            value.value if isinstance(value, enum.Flag) else value.name,
+            (kind.__module__, kind.__qualname__),
+        )
+    if (
+        value is None
+        or type(value) in (bool, int)
+        or (type(value) is float and math.isfinite(value))
+    ):
         return Part(value)
     if isinstance(value, str):
         return Part(str(value)) if _CODE_NAME.fullmatch(name) and _CODE.fullmatch(value) else None
     if depth and not _REQUEST_DATA.fullmatch(name):
         with contextlib.suppress(Exception):
             members = {key: save(key, member, depth - 1) for key, member in _members(value)}
-            if len(members) <= _MAX_MEMBERS and any(part and part != Part() for part in members.values()):
+            if len(members) <= _MAX_MEMBERS and any(
+                part and part != Part() for part in members.values()
+            ):
                 return Part(members=members)
     return None
 
@@ -64,9 +83,18 @@ def _members(value: Any) -> Iterator[tuple[str, Any]]:
             is_flag = isinstance(member, property) and (
                 name == "ok" or name.startswith("is_") or _CODE_NAME.fullmatch(name)
             )
-            is_field = name in getattr(type(value), "_fields", ()) or inspect.ismemberdescriptor(member)
+            is_field = name in getattr(type(value), "_fields", ()) or inspect.ismemberdescriptor(
+                member
+            )
             is_method = inspect.isroutine(member) or isinstance(member, property)
-            yield name, getattr(value, name, _UNSET) if is_flag or is_field else _UNSET if is_method else member
+            yield (
+                name,
+                getattr(value, name, _UNSET)
+                if is_flag or is_field
+                else _UNSET
+                if is_method
+                else member,
+            )
 
 
 def restore(part: Part | None, path: str, on_read: OnRead) -> Any:
@@ -90,14 +118,20 @@ def attach(error: Exception, parts: dict[str, Part | None], on_read: OnRead) -> 
             vars(error).setdefault(_OMITTED, _Watched())[name] = on_read
             default = inspect.getattr_static(type(error), name, _UNSET)
             if not hasattr(default, "__get__"):
-                with contextlib.suppress(TypeError):  # A class that is written in C cannot be changed.
+                with contextlib.suppress(
+                    TypeError
+                ):  # A class that is written in C cannot be changed.
                     setattr(type(error), name, _OmittedAttribute(name, default))
 
 
 def find_class(module: str, name: str, base: type) -> Any:
     """Return a subclass of `base` that is already loaded, or None."""
     if "<locals>" in name:
-        matches = [kind for kind in _subclasses(base) if (kind.__module__, kind.__qualname__) == (module, name)]
+        matches = [
+            kind
+            for kind in _subclasses(base)
+            if (kind.__module__, kind.__qualname__) == (module, name)
+        ]
         return next((kind for kind in reversed(matches) if "_anvilmq_text" not in vars(kind)), None)
     # A worker's child process loads the main module under another name.
     owner: Any = sys.modules.get("__main__" if module == "__mp_main__" else module)
@@ -115,12 +149,25 @@ def _subclasses(base: type) -> Iterator[type]:
 
 def _report(on_read: OnRead, path: str) -> None:
     """Report a read, unless its purpose is to describe the error."""
-    frames = [frame for frame, _ in traceback.walk_stack(inspect.currentframe()) if frame.f_globals is not globals()]
+    frames = [
+        frame
+        for frame, _ in traceback.walk_stack(inspect.currentframe())
+        if frame.f_globals is not globals()
+    ]
     packages = [str(frame.f_globals.get("__name__")).partition(".")[0] for frame in frames]
     # Skip the exception's own properties.
-    reader = next(index for index, frame in enumerate(frames) if not isinstance(frame.f_locals.get("self"), Exception))
+    reader = next(
+        index
+        for index, frame in enumerate(frames)
+        if not isinstance(frame.f_locals.get("self"), Exception)
+    )
     is_text = any(frame.f_code.co_name in ("__str__", "__repr__") for frame in frames[:reader])
-    if not (is_text or packages[reader] in _REPORTERS or "logging" in packages or "traceback" in packages):
+    if not (
+        is_text
+        or packages[reader] in _REPORTERS
+        or "logging" in packages
+        or "traceback" in packages
+    ):
         on_read(path)
 
 
@@ -187,7 +234,11 @@ class _Copy:
         return iter(self._members)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _Copy, (self._members, self._path, str)  # The run cannot be pickled, so reads go unreported.
+        return _Copy, (
+            self._members,
+            self._path,
+            str,
+        )  # The run cannot be pickled, so reads go unreported.
 
     def __len__(self) -> int:
         return len(self._members)

@@ -21,7 +21,8 @@ class History:
 
     Attributes:
         patches: The patches that the job has taken and this run has yet to reach.
-        is_strict: Whether the run must reach the work that strict runs saved, and later runs must reach its own.
+        is_strict: Whether the run must reach the work that strict runs saved, and later runs must
+            reach its own.
     """
 
     def __init__(self, stored: Sequence[types.Checkpoint], *, is_strict: bool) -> None:
@@ -30,10 +31,18 @@ class History:
         self.reach = self._reached.add
         self.has_progress = bool(self._progress)
         patches = (old for old in stored if old.kind == types.CHECKPOINT_KIND_PATCH)
-        self.patches = {patch.name for patch in patches if patch.value == b"true" and not patch.abandoned}
+        self.patches = {
+            patch.name for patch in patches if patch.value == b"true" and not patch.abandoned
+        }
         self.is_strict = is_strict
-        required = (old for old in self._progress if old.HasField("required_after_turn") and not old.abandoned)
-        self._required = sorted(required, key=lambda old: old.required_after_turn)[::-1] if is_strict else []
+        required = (
+            old
+            for old in self._progress
+            if old.HasField("required_after_turn") and not old.abandoned
+        )
+        self._required = (
+            sorted(required, key=lambda old: old.required_after_turn)[::-1] if is_strict else []
+        )
 
     @property
     def is_replaying(self) -> bool:
@@ -46,7 +55,8 @@ class History:
             is_step = old.kind == types.CHECKPOINT_KIND_STEP
             if old.name in self._reached:
                 may_be_nested |= is_step
-            # Earlier releases did not mark nested steps. Those have no turn, and precede the step that contains them.
+            # Earlier releases did not mark nested steps. Those have no turn, and precede the step
+            # that contains them.
             elif not (old.abandoned or (may_be_nested and is_step and not old.turn)):
                 unreached.append(old)
         return unreached[::-1]
@@ -55,13 +65,17 @@ class History:
         """Return whether an earlier run had begun something by this turn that the current run has not reached."""
         # An unfinished call does not record when it began.
         return any(
-            old.after_turn <= seen and (old.turn or old.kind != types.CHECKPOINT_KIND_CALL) for old in self.unreached()
+            old.after_turn <= seen and (old.turn or old.kind != types.CHECKPOINT_KIND_CALL)
+            for old in self.unreached()
         )
 
     def missing_patch(self) -> str:
         """Return the reason to hold the job if the run has not reached one of its patches."""
         name = min(self.patches.copy(), default="")
-        return name and f"the job has taken the patch {name!r}, which this code did not reach. Deploy code that has it."
+        return (
+            name
+            and f"the job has taken the patch {name!r}, which this code did not reach. Deploy code that has it."
+        )
 
     def missing_work(self, seen: int) -> str:
         """Return the reason to hold the job if the run has not reached what a strict run had begun by this turn."""

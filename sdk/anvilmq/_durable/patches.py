@@ -27,11 +27,14 @@ def patched(run: Run, name: str, *, deprecated: bool = False) -> Routine[bool]:
         run.check_can_continue()
         yield from replay.catch_up()
         run.decisions.setdefault(
-            name, b"false" if replay.history.unreached() else b"deprecated" if deprecated else b"true"
+            name,
+            b"false" if replay.history.unreached() else b"deprecated" if deprecated else b"true",
         )
     is_taken = run.decisions[name] != b"false"
     if deprecated and not is_taken:
-        replay.hold(f"the job needs the code from before the patch {name!r}. Restore job.patched() and that code.")
+        replay.hold(
+            f"the job needs the code from before the patch {name!r}. Restore job.patched() and that code."
+        )
     if not is_saved and not replay.is_stub:
         yield from _save(run, name)
         run.saved_patches[name] = sys.exception()
@@ -52,6 +55,10 @@ def _save(run: Run, name: str, *, abandoned: bool = False) -> Routine[None]:
     with replay.paused():
         yield from run.save(
             wire.StepResult(
-                kind=kind, name=name, value=run.decisions[name], after_turn=replay.seen, abandoned=abandoned
+                kind=kind,
+                name=name,
+                value=run.decisions[name],
+                after_turn=replay.seen,
+                abandoned=abandoned,
             )
         )

@@ -1,8 +1,9 @@
 """Decides when each branch of a durable handler may continue, and when its run suspends.
 
-Every outcome that the handler sees has a *turn*, which is saved with it. Concurrent branches receive their outcomes one
-at a time, in the order of their turns, so a race or a `gather` ends the same way in every run. New work starts only
-after the saved outcomes have been replayed, because one of them may cancel it.
+Every outcome that the handler sees has a *turn*, which is saved with it. Concurrent branches
+receive their outcomes one at a time, in the order of their turns, so a race or a `gather` ends the
+same way in every run. New work starts only after the saved outcomes have been replayed, because one
+of them may cancel it.
 """
 
 from __future__ import annotations
@@ -81,13 +82,20 @@ class Replay:
 
     is_stub = False
 
-    def __init__(self, host: Host, checkpoints: Iterable[types.Checkpoint], warn: Callable[[str], None]) -> None:
+    def __init__(
+        self, host: Host, checkpoints: Iterable[types.Checkpoint], warn: Callable[[str], None]
+    ) -> None:
         self._host, self._warn = host, warn
-        self._stored = {(checkpoint.kind, checkpoint.name): checkpoint for checkpoint in checkpoints}
+        self._stored = {
+            (checkpoint.kind, checkpoint.name): checkpoint for checkpoint in checkpoints
+        }
         stored = list(self._stored.values())
         sent = [checkpoint for checkpoint in stored if checkpoint.kind in _INBOX]
         self.inbox = dict(
-            sorted((checkpoint.sequence or index, checkpoint) for index, checkpoint in enumerate(sent, 1))
+            sorted(
+                (checkpoint.sequence or index, checkpoint)
+                for index, checkpoint in enumerate(sent, 1)
+            )
         )
         self.seen = 0
         self.waits: list[wire.Wait] = []
@@ -99,14 +107,25 @@ class Replay:
         self.has_ended = False
         self.history = History(stored, is_strict=host.definition.strict)
         self.failures = Failures(
-            max((old.after_turn for old in stored if old.kind != types.CHECKPOINT_KIND_PATCH), default=0)
+            max(
+                (old.after_turn for old in stored if old.kind != types.CHECKPOINT_KIND_PATCH),
+                default=0,
+            )
         )
-        opted_in = (checkpoint for checkpoint in stored if checkpoint.kind == types.CHECKPOINT_KIND_COMPENSATION)
-        self.compensation = next((checkpoint for checkpoint in opted_in if checkpoint.due_at_ms), None)
+        opted_in = (
+            checkpoint
+            for checkpoint in stored
+            if checkpoint.kind == types.CHECKPOINT_KIND_COMPENSATION
+        )
+        self.compensation = next(
+            (checkpoint for checkpoint in opted_in if checkpoint.due_at_ms), None
+        )
         self.cancelling = self.compensation is not None
         self.cancel_turn = self.compensation.turn if self.compensation else 0
         # Dictionaries keep the turns in order, and can drop any of them.
-        self._saved_turns = dict.fromkeys(sorted(checkpoint.turn for checkpoint in stored if checkpoint.turn))
+        self._saved_turns = dict.fromkeys(
+            sorted(checkpoint.turn for checkpoint in stored if checkpoint.turn)
+        )
         self._new_turns: dict[int, None] = {}
         self._turn_numbers = itertools.count(max(self._saved_turns, default=0) + 1)
         self._lock = threading.Lock()
@@ -134,7 +153,9 @@ class Replay:
     @property
     def is_deciding(self) -> bool:
         """Whether a branch is waiting for this object, which lets it continue after a limited real time."""
-        return bool(self._by_turn or self._starting or self._parked or self._catching_up or self._finishing)
+        return bool(
+            self._by_turn or self._starting or self._parked or self._catching_up or self._finishing
+        )
 
     def owes_cancellation(self) -> bool:
         """Return whether the job's cancellation has yet to reach the calling branch."""
@@ -152,7 +173,9 @@ class Replay:
     def check_reached(self) -> None:
         """Hold the job unless the run has reached the patches and work that must precede anything new."""
         history = self.history
-        if reason := history.missing_patch() or (history.is_strict and self.is_ordered and self._missing_work):
+        if reason := history.missing_patch() or (
+            history.is_strict and self.is_ordered and self._missing_work
+        ):
             self.hold(reason)
 
     @property
@@ -161,7 +184,9 @@ class Replay:
 
     @property
     def _is_replaying(self) -> bool:
-        return bool(self._saved_turns or self._catching_up or self.history.patches or self._missing_work)
+        return bool(
+            self._saved_turns or self._catching_up or self.history.patches or self._missing_work
+        )
 
     # Routines for steps and waits
 
@@ -177,7 +202,8 @@ class Replay:
         """Wait until the branch may start new work or see a new outcome. Earlier outcomes have a lower `order`.
 
         Args:
-            exclusive: Whether the branch would consume something, so it must first learn whether it has lost a race.
+            exclusive: Whether the branch would consume something, so it must first learn whether it
+                has lost a race.
         """
         if not self._enter():
             self._wait_for_threads(lambda: self.history.patches)
@@ -270,7 +296,12 @@ class Replay:
         try:
             if self._host.cause is not None:
                 return
-            if self._host.branches and self._host.branches.tasks and self._enter(is_ending=True) and self._loop:
+            if (
+                self._host.branches
+                and self._host.branches.tasks
+                and self._enter(is_ending=True)
+                and self._loop
+            ):
                 self._finishing = self._loop.create_future()
                 self._poke()
                 with self._marked(self._current_task()):
@@ -374,7 +405,9 @@ class Replay:
     def _poke(self) -> None:
         """Decide again once the loop is quiet. A change in a thread is found by polling instead."""
         if self.is_deciding and self._loop is not None and threads.running_loop() is self._loop:
-            if self._next_check is not None and self._quiet >= _QUIET_ITERATIONS:  # The next check is a poll.
+            if (
+                self._next_check is not None and self._quiet >= _QUIET_ITERATIONS
+            ):  # The next check is a poll.
                 self._next_check.cancel()
                 self._next_check = None
             self._quiet = 0
@@ -392,18 +425,26 @@ class Replay:
     def _decide(self, loop: asyncio.AbstractEventLoop) -> None:
         """Let the next branch continue, or end the run if none can."""
         if self.suspended:
-            _wake([*self._by_turn.values(), *self._starting, *self._parked, *self._catching_up], proceed=False)
+            _wake(
+                [*self._by_turn.values(), *self._starting, *self._parked, *self._catching_up],
+                proceed=False,
+            )
             if self._finishing and not self._running:
                 _wake([self._finishing])
             return
         if self._pauses or self._continue_in_order():
             return
         survey = self._survey()
-        if any(self._keeps_waiting_for(busy, loop.time()) for busy in survey.busy) or _wake(self._catching_up):
+        if any(self._keeps_waiting_for(busy, loop.time()) for busy in survey.busy) or _wake(
+            self._catching_up
+        ):
             return
         if self._missing_work and any(busy.is_awaited for busy in survey.busy):
-            self.history.is_strict = False  # That branch may yet reach the work, for example once it has a lock.
-        # No branch can reach the next saved turn, because it was cancelled or the handler has changed.
+            self.history.is_strict = (
+                False  # That branch may yet reach the work, for example once it has a lock.
+            )
+        # No branch can reach the next saved turn, because it was cancelled or the handler has
+        # changed.
         turn = min((turn for turn in self._by_turn if turn in self._saved_turns), default=0)
         if turn and not (self.cancelling and self._parked and 0 < self.cancel_turn < turn):
             _wake([self._by_turn[turn]])
@@ -417,7 +458,8 @@ class Replay:
         if self._missing_work:
             heads[0] = 0  # The next saved outcome could cancel the branch that is on its way there.
         if self._catching_up:
-            # A patch that the job has evidently passed returns before the next outcome, so that a race keeps its winner.
+            # A patch that the job has evidently passed returns before the next outcome, so that a
+            # race keeps its winner.
             heads = [] if self.history.is_overdue(self.seen) else heads[:1]
         if any(turn in self._by_turn and _wake([self._by_turn[turn]]) for turn in heads):
             return True
@@ -449,15 +491,20 @@ class Replay:
 
     def _end_run(self, survey: branches.Survey) -> None:
         """Handle a run in which no branch can continue."""
-        waits = [wait for future, wait in self._parked.items() if wait is not None and not future.done()]
+        waits = [
+            wait for future, wait in self._parked.items() if wait is not None and not future.done()
+        ]
         if self.cancelling and self._parked:
             self._take_cancel_turn()
-            # A branch that is waiting for a semaphore, for example, receives it at its next step or wait.
+            # A branch that is waiting for a semaphore, for example, receives it at its next step or
+            # wait.
             self._uncancelled = {busy.task for busy in survey.busy}
             branches.raise_at_joins(survey.joining, self._branches.tasks, CancelRequested)
             _wake(self._parked)
             return
-        must_resume = self.compensation or any(wait.kind == types.CHECKPOINT_KIND_STEP_FAILURE for wait in waits)
+        must_resume = self.compensation or any(
+            wait.kind == types.CHECKPOINT_KIND_STEP_FAILURE for wait in waits
+        )
         if self._finishing and not (waits and must_resume):
             _wake([self._finishing])
             return
@@ -467,7 +514,9 @@ class Replay:
             self.suspended = True
         self.waits += waits
         if not self._host.thread_id:
-            self.hold_reason = self.hold_reason or self.history.missing_patch() or self._missing_work
+            self.hold_reason = (
+                self.hold_reason or self.history.missing_patch() or self._missing_work
+            )
         self._report_races(survey, waits)
         for racing in survey.racing:
             branches.interrupt_race(racing, Suspended())
@@ -482,7 +531,8 @@ class Replay:
                 "If the job needs that work, move it into a step."
             )
         elif survey.timer and any(
-            wait.kind != types.CHECKPOINT_KIND_STEP_FAILURE and self.find(wait.kind, wait.name) is None
+            wait.kind != types.CHECKPOINT_KIND_STEP_FAILURE
+            and self.find(wait.kind, wait.name) is None
             for wait in waits
         ):
             self._warn(

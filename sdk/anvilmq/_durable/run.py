@@ -25,7 +25,12 @@ T = TypeVar("T")
 
 MAX_NAME_BYTES: Final = 128
 COMPENSATION: Final = "compensation"
-PERMANENT_ERRORS: Final = (errors.InvalidArgument, errors.CheckpointLimit, errors.FlowTooDeep, errors.FlowTooLarge)
+PERMANENT_ERRORS: Final = (
+    errors.InvalidArgument,
+    errors.CheckpointLimit,
+    errors.FlowTooDeep,
+    errors.FlowTooLarge,
+)
 LAST_TRY_NEXT: Final = b"last"
 """The value of a failed try that only one more can follow."""
 _MAX_CALLS_STOP_MS: Final = 300_000
@@ -38,9 +43,12 @@ class Run:
 
     Attributes:
         check: Raises Interrupted if the handler should stop.
-        saves_outcomes: Whether the broker can save failures, turns and messages. Brokers of version 0.2 cannot.
-        received: The sequence numbers of the signals and messages that waits have returned or set aside.
-        rounds: How often each step has failed under the same name, which the handler can use again after a failure.
+        saves_outcomes: Whether the broker can save failures, turns and messages. Brokers of version
+            0.2 cannot.
+        received: The sequence numbers of the signals and messages that waits have returned or set
+            aside.
+        rounds: How often each step has failed under the same name, which the handler can use again
+            after a failure.
         calls: The state of the run's calls, once it has made one.
         decisions: The decision of each patch that the run has reached.
         saved_patches: Those that it has saved, each with the exception that was being handled.
@@ -53,7 +61,9 @@ class Run:
         self.check: Callable[[], None] = job.check
         checkpoints = attempt.delivery.checkpoints
         self.replay = attempt.replay = attempt.replay or Replay(attempt, checkpoints, self.warn)
-        self.saves_outcomes = "durable_outcomes" in attempt.reports.features and not self.replay.is_stub
+        self.saves_outcomes = (
+            "durable_outcomes" in attempt.reports.features and not self.replay.is_stub
+        )
         self.received = {wait.sequence for wait in checkpoints if wait.turn and wait.sequence}
         self.rounds: dict[str, int] = {}
         self.calls: Any = None
@@ -69,14 +79,20 @@ class Run:
     def retried(self) -> types.Checkpoint | None:
         """The failed tries of the step that this run is due to try again, if any."""
         failures = (
-            old for old in self.attempt.delivery.checkpoints if old.tries and old.status == types.CHECKPOINT_STATUS_DONE
+            old
+            for old in self.attempt.delivery.checkpoints
+            if old.tries and old.status == types.CHECKPOINT_STATUS_DONE
         )
         unfinished = (
             old
             for old in failures
             if not self.replay.find(types.CHECKPOINT_KIND_STEP, old.name.partition(" (round ")[0])
         )
-        return max((old for old in unfinished if not old.abandoned), key=lambda old: old.tries, default=None)
+        return max(
+            (old for old in unfinished if not old.abandoned),
+            key=lambda old: old.tries,
+            default=None,
+        )
 
     @property
     def is_last(self) -> bool:
@@ -135,8 +151,14 @@ class Run:
             self.replay.abort(error, permanent=False)
 
     def check_name(self, name: object, field: str = "name") -> None:
-        if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= MAX_NAME_BYTES):
-            message = f"{field}: must be printable text of 1 to {MAX_NAME_BYTES} bytes, got {name!r:.200}"
+        if not (
+            isinstance(name, str)
+            and name.isprintable()
+            and 0 < len(name.encode()) <= MAX_NAME_BYTES
+        ):
+            message = (
+                f"{field}: must be printable text of 1 to {MAX_NAME_BYTES} bytes, got {name!r:.200}"
+            )
             raise self.permanent(ValueError(message))
 
     def reserve(self, method: str, name: str) -> int:
@@ -169,14 +191,18 @@ class Run:
         try:
             return _codec.decode(data, content_type, value_type, self.attempt.definition.app.codec)
         except errors.PayloadInvalid as error:
-            raise self.permanent(errors.PayloadInvalid(error.path, f"{subject}: {error.message}")) from error
+            raise self.permanent(
+                errors.PayloadInvalid(error.path, f"{subject}: {error.message}")
+            ) from error
 
     def decode_again(self, subject: str, data: bytes, content_type: str, value_type: Any) -> Any:
         """Decode a value that an earlier run has used. Hold the job if this code cannot."""
         try:
             return _codec.decode(data, content_type, value_type, self.attempt.definition.app.codec)
         except Exception as error:  # noqa: BLE001 - a type's own validation can raise anything
-            self.replay.hold(f"this code cannot decode {subject}. Deploy a type that accepts the saved value: {error}")
+            self.replay.hold(
+                f"this code cannot decode {subject}. Deploy a type that accepts the saved value: {error}"
+            )
 
     def decode_result(
         self, subject: str, data: bytes, content_type: str, value_type: Any, *, is_first: bool
@@ -185,8 +211,12 @@ class Run:
         try:
             return self.decode(subject, data, content_type, value_type)
         except Exception:
-            # A skipped patch records that no run has used the value, and any worker can still run the job.
-            kind, name = types.CHECKPOINT_KIND_PATCH, storable_text(f"decode {subject}", MAX_NAME_BYTES)
+            # A skipped patch records that no run has used the value, and any worker can still run
+            # the job.
+            kind, name = (
+                types.CHECKPOINT_KIND_PATCH,
+                storable_text(f"decode {subject}", MAX_NAME_BYTES),
+            )
             if self.replay.find(kind, name) is None:
                 if not is_first:
                     return self.decode_again(subject, data, content_type, value_type)
@@ -208,7 +238,9 @@ class Run:
             self.replay.hold(text)
         self.warn(text)
 
-    def start(self, order: int = 0, *, exclusive: bool = False, despite_cancel: bool = False) -> Routine[None]:
+    def start(
+        self, order: int = 0, *, exclusive: bool = False, despite_cancel: bool = False
+    ) -> Routine[None]:
         """Wait until the branch may do something new, or raise CancelRequested if it must not."""
         self.check_can_continue()
         if self.replay.owes_cancellation() and not despite_cancel:
@@ -265,13 +297,19 @@ class Run:
             return None
         left_ms = compensation.due_at_ms - self.attempt.definition.app.client.clock.now_ms()
         if left_ms <= 0 or compensation.status == types.CHECKPOINT_STATUS_TIMED_OUT:
-            error = TimeoutError("the job was cancelled, and its compensation did not finish within its time limit")
+            error = TimeoutError(
+                "the job was cancelled, and its compensation did not finish within its time limit"
+            )
             self.replay.abort(error, permanent=True)
         return left_ms / 1_000
 
     @functools.cached_property
     def _unfinished_calls(self) -> list[str]:
-        calls = (old for old in self.attempt.delivery.checkpoints if old.kind == types.CHECKPOINT_KIND_CALL)
+        calls = (
+            old
+            for old in self.attempt.delivery.checkpoints
+            if old.kind == types.CHECKPOINT_KIND_CALL
+        )
         return [call.name for call in calls if call.status == types.CHECKPOINT_STATUS_PENDING]
 
     def _stop_calls(self, compensation: types.Checkpoint) -> None:
@@ -282,7 +320,9 @@ class Run:
         limit_ms = min(_MAX_CALLS_STOP_MS, (compensation.due_at_ms - began_ms) // 2)
         left_ms = began_ms + limit_ms - definition.app.client.clock.now_ms()
         if definition.strict and left_ms > 0 and "patches" in self.attempt.reports.features:
-            self.replay.waits = [wire.Wait(kind=types.CHECKPOINT_KIND_CALL, name=name) for name in names]
+            self.replay.waits = [
+                wire.Wait(kind=types.CHECKPOINT_KIND_CALL, name=name) for name in names
+            ]
             self.replay.cancel_calls_ms = left_ms
             self.replay.stop()
         self.warn(

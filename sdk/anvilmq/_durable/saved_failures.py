@@ -1,6 +1,7 @@
 """Saves the exception that a step ended with, and rebuilds it for later runs of the handler.
 
-Nothing is unpickled or imported. An exception is rebuilt only from a class that the worker has already loaded.
+Nothing is unpickled or imported. An exception is rebuilt only from a class that the worker has
+already loaded.
 """
 
 from __future__ import annotations
@@ -28,10 +29,12 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     """The stored form of an exception. Workers of version 0.3 read only the first four fields.
 
     Attributes:
-        classes: The module and name of the class and of its bases. It is empty if StepFailed is raised instead.
+        classes: The module and name of the class and of its bases. It is empty if StepFailed is
+            raised instead.
         parts: The attributes that are not plain JSON. An omitted one is None.
         enum_args: The arguments that are enums, by position.
-        bases: Like `classes`, for a StepFailed that also has the nearest base class that can be found.
+        bases: Like `classes`, for a StepFailed that also has the nearest base class that can be
+            found.
         violations: The type, location and message of each error in a ValidationError of pydantic.
     """
 
@@ -56,7 +59,9 @@ def encode(
             _instantiate(type(error), saved)
             if find_class(*saved.classes[0], Exception) is not None:
                 return msgspec.json.encode(saved), error
-        encoded = msgspec.json.encode(msgspec.structs.replace(saved, classes=[], bases=saved.classes))
+        encoded = msgspec.json.encode(
+            msgspec.structs.replace(saved, classes=[], bases=saved.classes)
+        )
     replacement = _rebuild(step, encoded, described, on_read)
     replacement.__cause__ = error
     return encoded, replacement
@@ -73,7 +78,11 @@ def removed_class(failure: types.Checkpoint) -> str:
     """Return the name of a saved exception's class if its module is loaded and no longer has it."""
     with contextlib.suppress(msgspec.DecodeError, IndexError):
         module, name = msgspec.json.decode(failure.value, type=_Saved).classes[0]
-        if module in sys.modules and "<locals>" not in name and find_class(module, name, Exception) is None:
+        if (
+            module in sys.modules
+            and "<locals>" not in name
+            and find_class(module, name, Exception) is None
+        ):
             return f"{module}.{name}"
     return ""
 
@@ -85,7 +94,11 @@ def _describe(error: Any, text: str) -> _Saved:
         [(base.__module__, base.__qualname__) for base in bases],
         text,
         [arg if _size(arg) is not None else str(arg)[:_MAX_VALUE_BYTES] for arg in args],
-        enum_args={index: error_parts.save("", arg) for index, arg in enumerate(args) if isinstance(arg, enum.Enum)},
+        enum_args={
+            index: error_parts.save("", arg)
+            for index, arg in enumerate(args)
+            if isinstance(arg, enum.Enum)
+        },
     )
     slots = (
         name
@@ -100,18 +113,28 @@ def _describe(error: Any, text: str) -> _Saved:
         0,
     )
     for name, value in values.items():
-        if (used := _size(value)) is not None and size + used <= _MAX_ATTRIBUTES_BYTES and name in vars(error):
+        if (
+            (used := _size(value)) is not None
+            and size + used <= _MAX_ATTRIBUTES_BYTES
+            and name in vars(error)
+        ):
             saved.attributes[name], size = value, size + used
-        if (name not in saved.attributes or isinstance(value, enum.Enum)) and not name.startswith(("__", "_anvilmq")):
+        if (name not in saved.attributes or isinstance(value, enum.Enum)) and not name.startswith(
+            ("__", "_anvilmq")
+        ):
             parts_size += len(msgspec.json.encode(part := error_parts.save(name, value)))
             saved.parts[name] = part if parts_size <= _MAX_VALUE_BYTES else None
     if find_class("pydantic_core", "ValidationError", Exception) in bases:
         saved.args = [error.title]
-        saved.violations = [(item["type"], item["loc"], item["msg"][:200]) for item in error.errors()[:100]]
+        saved.violations = [
+            (item["type"], item["loc"], item["msg"][:200]) for item in error.errors()[:100]
+        ]
     return saved
 
 
-def _rebuild(step: str, encoded: bytes, described: types.JobError, on_read: Callable[[str, str], None]) -> Exception:
+def _rebuild(
+    step: str, encoded: bytes, described: types.JobError, on_read: Callable[[str, str], None]
+) -> Exception:
     """If the exception's class is not loaded, no handler can name it, so its nearest base will do."""
     saved, report = _Saved(text=described.message), functools.partial(on_read, step)
     with contextlib.suppress(Exception):
@@ -137,13 +160,18 @@ def _step_failed(base: type[Exception], saved: _Saved, failed: errors.StepFailed
     kind: Any = type(
         "StepFailed",
         (base, errors.StepFailed),
-        {"__module__": errors.StepFailed.__module__, "__init__": base.__init__, "__str__": lambda _: str(failed)},
+        {
+            "__module__": errors.StepFailed.__module__,
+            "__init__": base.__init__,
+            "__str__": lambda _: str(failed),
+        },
     )
     error: Exception
     if saved.violations:
         custom = sys.modules["pydantic_core"].PydanticCustomError
         lines = [
-            {"type": custom(code, text), "loc": location, "input": None} for code, location, text in saved.violations
+            {"type": custom(code, text), "loc": location, "input": None}
+            for code, location, text in saved.violations
         ]
         error = kind.from_exception_data(saved.args[0], lines)
     else:
@@ -180,8 +208,13 @@ def _instantiate(kind: type[Exception], saved: _Saved) -> Exception:
         can_watch = kind.__module__ != "builtins" or all(saved.parts.values())
         if can_watch and str(error := create(kind)) == saved.text:
             return error
-    # The message depends on something that was not saved, or the class cannot be watched, so this needs a subclass.
-    members = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "_anvilmq_text": saved.text}
+    # The message depends on something that was not saved, or the class cannot be watched, so this
+    # needs a subclass.
+    members = {
+        "__module__": kind.__module__,
+        "__qualname__": kind.__qualname__,
+        "_anvilmq_text": saved.text,
+    }
     return create(type(kind.__name__, (kind,), members | {"__str__": lambda _: saved.text}))
 
 
@@ -212,7 +245,9 @@ class Failures:
         """Return whether the error is one of the failures, or was raised from one."""
         return bool(self._turns_behind(error, implicit=False))
 
-    def to_discard(self, error: BaseException, *, is_final: bool, asks_for_retry: bool) -> list[str]:
+    def to_discard(
+        self, error: BaseException, *, is_final: bool, asks_for_retry: bool
+    ) -> list[str]:
         """Return the failures to forget when a run that raised this error is retried."""
         first = min(self._turns_behind(error, implicit=True), default=None) if is_final else None
         return [

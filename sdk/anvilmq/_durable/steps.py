@@ -54,7 +54,9 @@ class CurrentStep(NamedTuple):
 class Step:
     """One call of `Job.step`."""
 
-    def __init__(self, run: Run, step: str | StepOptions, fn: Callable[..., Any], args: Any, kwargs: Any) -> None:
+    def __init__(
+        self, run: Run, step: str | StepOptions, fn: Callable[..., Any], args: Any, kwargs: Any
+    ) -> None:
         self._run, self._replay = run, run.replay
         self._options = step if isinstance(step, StepOptions) else StepOptions(step)
         self._name = name = self._options.name
@@ -75,9 +77,13 @@ class Step:
             replay.failures.add(failure.name, failure.turn, None)
             yield from replay.receive_turn(failure.turn)
             if kind := saved_failures.removed_class(failure):
-                run.report_difference(f"step {name!r} failed with {kind}, which no longer exists. Keep it as an alias.")
+                run.report_difference(
+                    f"step {name!r} failed with {kind}, which no longer exists. Keep it as an alias."
+                )
             raise self._failed(failure.turn, saved_failures.decode(name, failure, run.read_omitted))
-        saved: types.Checkpoint | wire.StepResult | None = replay.find(types.CHECKPOINT_KIND_STEP, name)
+        saved: types.Checkpoint | wire.StepResult | None = replay.find(
+            types.CHECKPOINT_KIND_STEP, name
+        )
         subject, is_first = f"the result of step {name!r}", saved is None
         if saved is not None:
             yield from replay.receive_turn(saved.turn)
@@ -86,7 +92,9 @@ class Step:
         else:
             saved = yield from self._try_until_done(failure.tries if failure else 0)
         return (
-            yield from run.decode_result(subject, saved.value, saved.content_type, self._result_type, is_first=is_first)
+            yield from run.decode_result(
+                subject, saved.value, saved.content_type, self._result_type, is_first=is_first
+            )
         )
 
     def _try_until_done(self, tries: int) -> Routine[wire.StepResult]:
@@ -98,7 +106,10 @@ class Step:
             yield from run.start()
         while True:
             tries += 1
-            record, started = wire.StepResult(name=self._name, abandoned=self._is_nested), time.monotonic()
+            record, started = (
+                wire.StepResult(name=self._name, abandoned=self._is_nested),
+                time.monotonic(),
+            )
             with contextlib.ExitStack() as turn:
                 with replay.running():
                     try:
@@ -134,8 +145,12 @@ class Step:
             self._run.require("StepOptions")
             options.apply(spec, {"max_attempts": step.max_attempts, "backoff": step.backoff})
             if step.max_attempts is not None and step.max_attempts < 1:
-                raise ValueError(f"max_attempts of step {step.name!r}: must be at least 1, got {step.max_attempts}")
-            spec.policy.attempt_timeout_ms = 0 if step.timeout is None else max(1, durations.parse_ms(step.timeout))
+                raise ValueError(
+                    f"max_attempts of step {step.name!r}: must be at least 1, got {step.max_attempts}"
+                )
+            spec.policy.attempt_timeout_ms = (
+                0 if step.timeout is None else max(1, durations.parse_ms(step.timeout))
+            )
         spec.policy.max_attempts = step.max_attempts or self._run.attempt.delivery.max_attempts
         return spec.policy
 
@@ -158,7 +173,9 @@ class Step:
 
     def _encode(self, record: wire.StepResult, value: object) -> None:
         run, name, result_type = self._run, self._name, self._result_type
-        encoder = CheckedEncoder("result", f"a step of {run.attempt.delivery.name}", lambda: result_type, strict=False)
+        encoder = CheckedEncoder(
+            "result", f"a step of {run.attempt.delivery.name}", lambda: result_type, strict=False
+        )
         try:
             data, content_type = encoder.encode(value, run.attempt.definition.app.codec)
         except errors.PayloadInvalid as error:
@@ -166,7 +183,9 @@ class Step:
             raise run.permanent(errors.PayloadInvalid(error.path, message)) from error
         if len(data) > MAX_VALUE_BYTES:
             message = f"the result of step {name!r} is {len(data)} bytes, but the limit is {MAX_VALUE_BYTES}."
-            raise run.permanent(errors.PayloadTooLarge(f"{message} Store it elsewhere and return a reference."))
+            raise run.permanent(
+                errors.PayloadTooLarge(f"{message} Store it elsewhere and return a reference.")
+            )
         record.value, record.content_type = data, content_type
         if result_type is Any and not isinstance(value, _JSON_TYPES):
             decoded = run.decode(f"the result of step {name!r}", data, content_type, Any)
@@ -180,16 +199,23 @@ class Step:
         """Return the error if it counts as a failed try of this step."""
         run = self._run
         if isinstance(error, Exception):
-            # An interrupt can surface as any exception, for example from a connection that it closed.
+            # An interrupt can surface as any exception, for example from a connection that it
+            # closed.
             if self._owns_failures:
                 run.check()
                 run.compensation_left_s()
-            if not self._owns_failures or isinstance(error, outcomes.Release | outcomes.AwaitChildren):
+            if not self._owns_failures or isinstance(
+                error, outcomes.Release | outcomes.AwaitChildren
+            ):
                 run.unreserve(self._name)
                 if not self._is_nested:
                     run.leave_history()
                 return None
-        return error if self._owns_failures and run.attempt.cause is None and not run.attempt.finished else None
+        return (
+            error
+            if self._owns_failures and run.attempt.cause is None and not run.attempt.finished
+            else None
+        )
 
     def _describe_failure(
         self, record: wire.StepResult, error: BaseException, tries: int, policy: types.JobPolicy
@@ -199,14 +225,28 @@ class Step:
             tries >= policy.max_attempts
             or isinstance(error, asyncio.CancelledError)
             or (isinstance(error, outcomes.HandlerFailed) and error.permanent)
-            or (not isinstance(error, outcomes.Retry) and error_reports.is_non_retryable(attempt, error))
+            or (
+                not isinstance(error, outcomes.Retry)
+                and error_reports.is_non_retryable(attempt, error)
+            )
         )
-        record.kind, record.name, record.tries = types.CHECKPOINT_KIND_STEP_FAILURE, self._failure_name, tries
-        record.status = types.CHECKPOINT_STATUS_FAILED if is_last else types.CHECKPOINT_STATUS_PENDING
+        record.kind, record.name, record.tries = (
+            types.CHECKPOINT_KIND_STEP_FAILURE,
+            self._failure_name,
+            tries,
+        )
+        record.status = (
+            types.CHECKPOINT_STATUS_FAILED if is_last else types.CHECKPOINT_STATUS_PENDING
+        )
         record.error.CopyFrom(error_reports.describe(error))
         record.value = LAST_TRY_NEXT if tries + 1 == policy.max_attempts else b""
-        if isinstance(error, outcomes.Retry | outcomes.HandlerFailed) and error.after_ms is not None:
-            record.backoff.CopyFrom(types.Backoff(kind=types.BACKOFF_KIND_FIXED, delay_ms=error.after_ms, jitter=0))
+        if (
+            isinstance(error, outcomes.Retry | outcomes.HandlerFailed)
+            and error.after_ms is not None
+        ):
+            record.backoff.CopyFrom(
+                types.Backoff(kind=types.BACKOFF_KIND_FIXED, delay_ms=error.after_ms, jitter=0)
+            )
         elif policy.HasField("backoff"):
             record.backoff.CopyFrom(policy.backoff)
         if not isinstance(error, asyncio.CancelledError):
@@ -216,18 +256,25 @@ class Step:
                 record.error.message, extra={"job_id": attempt.job_id},
             )  # fmt: skip
 
-    def _final_error(self, record: wire.StepResult, error: BaseException | None) -> BaseException | None:
+    def _final_error(
+        self, record: wire.StepResult, error: BaseException | None
+    ) -> BaseException | None:
         """If the step has failed permanently, add the exception to the record, and return the one to raise."""
         if error is None or record.status != types.CHECKPOINT_STATUS_FAILED:
             return None
         if isinstance(error, Exception):
-            record.value, raised = saved_failures.encode(self._name, error, record.error, self._run.read_omitted)
+            record.value, raised = saved_failures.encode(
+                self._name, error, record.error, self._run.read_omitted
+            )
             return raised
-        # The winner of a race cancels this step again in later runs, before its turn comes. The timer of
-        # `asyncio.wait_for` does not, so the step then raises the TimeoutError that the handler saw.
+        # The winner of a race cancels this step again in later runs, before its turn comes. The
+        # timer of `asyncio.wait_for` does not, so the step then raises the TimeoutError that the
+        # handler saw.
         timeout = TimeoutError("the handler cancelled this step")
         record.error.CopyFrom(error_reports.describe(timeout))
-        record.value, _ = saved_failures.encode(self._name, timeout, record.error, self._run.read_omitted)
+        record.value, _ = saved_failures.encode(
+            self._name, timeout, record.error, self._run.read_omitted
+        )
         self._replay.failures.add(record.name, record.turn, None)
         return error
 
@@ -240,7 +287,8 @@ class Step:
 
     def _back_off(self, delay_ms: int, error: BaseException) -> Routine[None]:
         attempt = self._run.attempt
-        # `attempt_timeout` must not have to cover all of the tries, and a test's clock moves only between runs.
+        # `attempt_timeout` must not have to cover all of the tries, and a test's clock moves only
+        # between runs.
         can_hold = not attempt.delivery.attempt_timeout_ms and not isinstance(
             attempt.definition.app.client.clock, ManualClock
         )
@@ -252,7 +300,9 @@ class Step:
         self._run.check()
 
     def _suspend(self) -> Routine[Any]:
-        return self._run.park(wire.Wait(kind=types.CHECKPOINT_KIND_STEP_FAILURE, name=self._failure_name))
+        return self._run.park(
+            wire.Wait(kind=types.CHECKPOINT_KIND_STEP_FAILURE, name=self._failure_name)
+        )
 
 
 class _Try(NamedTuple):
@@ -283,7 +333,9 @@ class _Try(NamedTuple):
         if self.timeout_s is None:
             return self.call()
         # A thread cannot be stopped, so the function continues in the background after a timeout.
-        future = threads.call_in_thread(functools.partial(contextvars.copy_context().run, self.call))
+        future = threads.call_in_thread(
+            functools.partial(contextvars.copy_context().run, self.call)
+        )
         with contextlib.suppress(futures.TimeoutError):
             return future.result(self.timeout_s)
         if future.done():
@@ -293,7 +345,9 @@ class _Try(NamedTuple):
     async def _call_async(self) -> Any:
         if not inspect.isawaitable(value := self.call()):
             return value
-        if (limit_s := min(filter(None, (self.timeout_s, self.compensation_left_s)), default=None)) is None:
+        if (
+            limit_s := min(filter(None, (self.timeout_s, self.compensation_left_s)), default=None)
+        ) is None:
             return await value
         try:
             async with asyncio.timeout(limit_s) as timer:
@@ -324,7 +378,11 @@ def _failure_name(name: str, earlier_failures: int) -> str:
     if not earlier_failures:
         return name
     encoded = name.encode()
-    stem = name if len(encoded) <= 110 else f"{encoded[:100].decode(errors='ignore')}~{zlib.crc32(encoded):08x}"
+    stem = (
+        name
+        if len(encoded) <= 110
+        else f"{encoded[:100].decode(errors='ignore')}~{zlib.crc32(encoded):08x}"
+    )
     return f"{stem} (round {earlier_failures + 1})"
 
 
@@ -333,17 +391,24 @@ def _return_type(fn: Callable[..., Any], args: tuple[Any, ...], step: str) -> An
     if not callable(fn):
         if inspect.iscoroutine(fn):
             fn.close()
-        raise TypeError(f"step {step!r} needs a function, got {type(fn).__name__}. Write job.step(name, fn, *args).")
+        raise TypeError(
+            f"step {step!r} needs a function, got {type(fn).__name__}. Write job.step(name, fn, *args)."
+        )
     if isinstance(fn, functools.partial) and not fn.keywords:
         return _return_type(fn.func, (*fn.args, *args), step)
     if fn is asyncio.to_thread and args:
         return _return_type(args[0], args[1:], step)
     if isinstance(fn, type):
         return fn
-    # The standard library has no annotations, and these are the values that handlers most often need to keep.
+    # The standard library has no annotations, and these are the values that handlers most often
+    # need to keep.
     if any(fn is generate for generate in (uuid.uuid1, uuid.uuid4)):
         return uuid.UUID
-    if isinstance(owner := getattr(fn, "__self__", None), type) and issubclass(owner, date) and inspect.isbuiltin(fn):
+    if (
+        isinstance(owner := getattr(fn, "__self__", None), type)
+        and issubclass(owner, date)
+        and inspect.isbuiltin(fn)
+    ):
         return owner
     function = getattr(fn, "__func__", fn)
     with contextlib.suppress(KeyError, TypeError):

@@ -53,7 +53,9 @@ def _new_sleep(run: Run, name: str, duration: Duration | datetime) -> wire.Wait:
     if not isinstance(duration, datetime):
         wait.duration_ms = _parse_remaining_ms(duration)
     elif duration.utcoffset() is None:
-        raise ValueError(f"sleep {name!r} needs a datetime with a time zone, such as datetime.now(UTC)")
+        raise ValueError(
+            f"sleep {name!r} needs a datetime with a time zone, such as datetime.now(UTC)"
+        )
     else:
         run.require("a sleep until a datetime")
         wait.until_at_ms = max(1, round(duration.timestamp() * 1_000))
@@ -62,22 +64,35 @@ def _new_sleep(run: Run, name: str, duration: Duration | datetime) -> wire.Wait:
 
 def _parse_remaining_ms(duration: Duration) -> int:
     """Parse a duration that may be the time until a moment that has passed."""
-    return durations.parse_ms(max(duration, timedelta()) if isinstance(duration, timedelta) else duration)
+    return durations.parse_ms(
+        max(duration, timedelta()) if isinstance(duration, timedelta) else duration
+    )
 
 
 def compensate_on_cancel(run: Run, timeout: Duration) -> Routine[None]:
     run.require("job.compensate_on_cancel")
-    if run.saves_outcomes and run.replay.find(types.CHECKPOINT_KIND_COMPENSATION, COMPENSATION) is None:
+    if (
+        run.saves_outcomes
+        and run.replay.find(types.CHECKPOINT_KIND_COMPENSATION, COMPENSATION) is None
+    ):
         duration_ms = max(1, run.checked(durations.parse_ms, timeout))
         run.check()
         with run.replay.running():
             yield from run.save(
-                wire.StepResult(kind=types.CHECKPOINT_KIND_COMPENSATION, name=COMPENSATION, duration_ms=duration_ms)
+                wire.StepResult(
+                    kind=types.CHECKPOINT_KIND_COMPENSATION,
+                    name=COMPENSATION,
+                    duration_ms=duration_ms,
+                )
             )
 
 
 def receive(
-    run: Run, kind: types.CheckpointKind, name: str, value_types: Mapping[str, Any], timeout: Duration | None
+    run: Run,
+    kind: types.CheckpointKind,
+    name: str,
+    value_types: Mapping[str, Any],
+    timeout: Duration | None,
 ) -> Routine[Received | None]:
     """Return the first signal or message with one of the names in `value_types`, or None after the timeout."""
     run.forbid_in_step(name)
@@ -90,7 +105,10 @@ def receive(
         if (sent := replay.inbox.get(stored.sequence)) is None:
             return None
         value_type = value_types.get(stored.signal, Any)
-        return Received(stored.signal, run.decode_again(_subject(sent), sent.value, sent.content_type, value_type))
+        return Received(
+            stored.signal,
+            run.decode_again(_subject(sent), sent.value, sent.content_type, value_type),
+        )
     outcome = wire.StepResult(kind=kind, name=name, after_turn=after_turn)
     while (sequence := _first_available(run, kind, value_types, stored)) is not None:
         sent = replay.inbox[sequence]
@@ -103,7 +121,9 @@ def receive(
             continue  # Another branch was first.
         signal = sent.signal or sent.name
         try:
-            value = _codec.decode(sent.value, sent.content_type, value_types[signal], run.attempt.definition.app.codec)
+            value = _codec.decode(
+                sent.value, sent.content_type, value_types[signal], run.attempt.definition.app.codec
+            )
         except errors.PayloadInvalid as error:
             problem = errors.PayloadInvalid(error.path, f"{_subject(sent)}: {error.message}")
             if was_received or not run.saves_outcomes:
@@ -115,11 +135,17 @@ def receive(
                 f"wait {name!r} received the signal {signal!r}, which an earlier wait had already returned. A signal "
                 "has one permanent value. For an event that can happen again, send messages and use job.receive()."
             )
-        outcome.signal, outcome.sequence, outcome.message_id = signal, sequence, sent.name if is_message else ""
+        outcome.signal, outcome.sequence, outcome.message_id = (
+            signal,
+            sequence,
+            sent.name if is_message else "",
+        )
         yield from run.record(outcome)
         return Received(signal, value)
     if stored is None or stored.status != types.CHECKPOINT_STATUS_TIMED_OUT:
-        yield from run.park(run.checked(_new_wait, run, kind, name, list(value_types), None if stored else timeout))
+        yield from run.park(
+            run.checked(_new_wait, run, kind, name, list(value_types), None if stored else timeout)
+        )
     outcome.status = types.CHECKPOINT_STATUS_TIMED_OUT
     yield from run.start(stored.due_at_ms if stored else 0)
     yield from run.record(outcome)
@@ -131,16 +157,25 @@ def _first_available(
 ) -> int | None:
     """Return the sequence number of the oldest signal or message that arrived in time for a wait."""
     if kind == types.CHECKPOINT_KIND_SIGNAL_WAIT:
-        # The broker decides whether a signal was in time, because workers of version 0.2 rely on that.
-        if stored is not None and stored.status == types.CHECKPOINT_STATUS_TIMED_OUT and not run.replay.is_stub:
+        # The broker decides whether a signal was in time, because workers of version 0.2 rely on
+        # that.
+        if (
+            stored is not None
+            and stored.status == types.CHECKPOINT_STATUS_TIMED_OUT
+            and not run.replay.is_stub
+        ):
             return None
         stored = None
     for sequence, sent in tuple(run.replay.inbox.items()):
         if sent.kind == types.CHECKPOINT_KIND_SIGNAL:
             is_match = kind != types.CHECKPOINT_KIND_MESSAGE_WAIT and sent.name in names
         else:
-            is_unread = sent.status == types.CHECKPOINT_STATUS_PENDING and sequence not in run.received
-            is_match = kind != types.CHECKPOINT_KIND_SIGNAL_WAIT and is_unread and sent.signal in names
+            is_unread = (
+                sent.status == types.CHECKPOINT_STATUS_PENDING and sequence not in run.received
+            )
+            is_match = (
+                kind != types.CHECKPOINT_KIND_SIGNAL_WAIT and is_unread and sent.signal in names
+            )
         if is_match and not (stored is not None and 0 < stored.due_at_ms < sent.created_at_ms):
             return sequence
     return None
@@ -155,7 +190,9 @@ def _new_wait(
         )
     for signal in signals:
         run.check_name(signal, f"the signal or message of wait {name!r}")
-    wait = wire.Wait(kind=kind, name=name, duration_ms=None if timeout is None else _parse_remaining_ms(timeout))
+    wait = wire.Wait(
+        kind=kind, name=name, duration_ms=None if timeout is None else _parse_remaining_ms(timeout)
+    )
     if kind == types.CHECKPOINT_KIND_SIGNAL_WAIT:
         wait.signal = signals[0]
     else:
@@ -167,11 +204,17 @@ def _set_aside(run: Run, sequence: int, problem: errors.PayloadInvalid) -> Routi
     sent = run.replay.inbox.pop(sequence)
     error = types.JobError(type="PayloadInvalid", message=str(problem))
     with run.replay.running(is_work=False):
-        yield from run.save(wire.StepResult(kind=sent.kind, name=sent.name, sequence=sequence, error=error))
+        yield from run.save(
+            wire.StepResult(kind=sent.kind, name=sent.name, sequence=sequence, error=error)
+        )
     run.warn(
         f"{problem.message} (at {problem.path}). It was set aside, and the job is still waiting. Send it again with a valid value."
     )
 
 
 def _subject(sent: types.Checkpoint) -> str:
-    return f"the value of message {sent.signal!r}" if sent.signal else f"the value of signal {sent.name!r}"
+    return (
+        f"the value of message {sent.signal!r}"
+        if sent.signal
+        else f"the value of signal {sent.name!r}"
+    )

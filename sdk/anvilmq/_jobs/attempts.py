@@ -64,12 +64,14 @@ class Attempt(msgspec.Struct, eq=False):
         received_at: Monotonic time of delivery.
         deadline_ms: Unix time at which the attempt times out, or 0 for no limit.
         started_at: Monotonic time at which the handler started, or 0 if it has not.
-        cause: Why the attempt was interrupted, if it was. The I/O thread sets this. The handler can safely read a stale
-            value, because the I/O thread decides whether the outcome is sent.
-        codec_error: An error that a retry cannot fix, such as one from decoding the payload or encoding the result.
+        cause: Why the attempt was interrupted, if it was. The I/O thread sets this. The handler can
+            safely read a stale value, because the I/O thread decides whether the outcome is sent.
+        codec_error: An error that a retry cannot fix, such as one from decoding the payload or
+            encoding the result.
         thread_id: The thread that runs a sync handler.
         coroutine: The coroutine of a suspended async handler.
-        replay: Together with `run`, the state of the handler's steps and waits, once it has used one.
+        replay: Together with `run`, the state of the handler's steps and waits, once it has used
+            one.
         branches: The tasks that the handler has created, if any.
     """
 

@@ -14,7 +14,11 @@ from anvilmq_proto.v1 import types_pb2 as types
 MAX_TYPE_BYTES: Final = 255
 MAX_MESSAGE_BYTES: Final = 4 << 10
 MAX_STACK_BYTES: Final = 32 << 10
-_CALLERS: Final = ("anvilmq._worker.execution", "anvilmq._durable.steps", "anvilmq._transport.routines")
+_CALLERS: Final = (
+    "anvilmq._worker.execution",
+    "anvilmq._durable.steps",
+    "anvilmq._transport.routines",
+)
 
 
 def is_non_retryable(attempt: Attempt, error: BaseException) -> bool:
@@ -34,7 +38,9 @@ def describe(error: BaseException) -> types.JobError:
         stack = ""
     return types.JobError(
         type=storable_text(name, MAX_TYPE_BYTES),
-        message="<exception str() failed>" if message is None else storable_text(message, MAX_MESSAGE_BYTES),
+        message="<exception str() failed>"
+        if message is None
+        else storable_text(message, MAX_MESSAGE_BYTES),
         stack=stack.encode()[-MAX_STACK_BYTES:].decode(errors="ignore"),
     )
 
@@ -63,9 +69,16 @@ def _message(error: BaseException) -> str:
 
 
 def _full_stack(error: BaseException) -> str:
-    # Omit the SDK's frames that called the handler or step. If a child process crashed, omit this process's whole stack.
-    stack = None if isinstance(error, errors.HandlerCrashed) else error.__traceback__ and error.__traceback__.tb_next
-    while stack is not None and stack.tb_frame.f_globals.get("__name__") in _CALLERS and stack.tb_next:
+    # Omit the SDK's frames that called the handler or step. If a child process crashed, omit this
+    # process's whole stack.
+    stack = (
+        None
+        if isinstance(error, errors.HandlerCrashed)
+        else error.__traceback__ and error.__traceback__.tb_next
+    )
+    while (
+        stack is not None and stack.tb_frame.f_globals.get("__name__") in _CALLERS and stack.tb_next
+    ):
         stack = stack.tb_next
     parts = traceback.format_exception(type(error), error, stack)
     # Truncate each part, so that a long message cannot displace the frames.

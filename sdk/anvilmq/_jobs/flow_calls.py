@@ -57,12 +57,15 @@ async def add(client: Client, request: pb.AddFlowRequest, timeout_s: float) -> A
         if error.metadata.get("same_request") != "true":
             raise
         # A generated key can only match this call's own earlier request, whose response was lost.
-        # The flow's ID is that of its root, which the receipt has even if the flow has been removed.
+        # The flow's ID is that of its root, which the receipt has even if the flow has been
+        # removed.
         return AddedFlow(error.metadata["flow_id"] or error.metadata["job_id"], not key_generated)
     return AddedFlow(response.flow_id, False)
 
 
-async def add_bulk(client: Client, request: pb.AddFlowBulkRequest, timeout_s: float) -> list[AddedFlow]:
+async def add_bulk(
+    client: Client, request: pb.AddFlowBulkRequest, timeout_s: float
+) -> list[AddedFlow]:
     """Add several flows atomically, retrying on connection errors."""
     await _check_features(client, request, timeout_s)
     keys_generated = [_ensure_key(root) for root in request.roots]
@@ -91,7 +94,9 @@ async def merge(
 
 
 async def _check_features(client: Client, request: Message, timeout_s: float) -> None:
-    roots = [request.root] if isinstance(request, pb.AddFlowRequest) else getattr(request, "roots", ())
+    roots = (
+        [request.root] if isinstance(request, pb.AddFlowRequest) else getattr(request, "roots", ())
+    )
     if any(not child.HasField("job") for child in getattr(request, "children", ())):
         needed = features.of_message(request) | {"calling a graph": "graph_composition"}
     elif any(root.HasField("graph") for root in roots):
@@ -127,8 +132,11 @@ async def run_template(
     )
     if broker_features := features.of_message(request):
         await client.require(broker_features, FLOW_TIMEOUT_S)
-    response = await client.call(templates.RunFlowTemplateResponse, request, timeout_s=FLOW_TIMEOUT_S)
-    # A generated key can match only a resent copy of this request, so the flow is still new to the caller.
+    response = await client.call(
+        templates.RunFlowTemplateResponse, request, timeout_s=FLOW_TIMEOUT_S
+    )
+    # A generated key can match only a resent copy of this request, so the flow is still new to the
+    # caller.
     already_existed = response.existing and run_key is not None
     return await get_job(client, response.flow_id), already_existed
 
@@ -153,22 +161,33 @@ def warn_about_repeats(root: Spec[Any]) -> None:
 def _warn_once(queue: str, name: str) -> None:
     remedy = "To run it once before several jobs, use the steps of a Graph."
     _log.warning(
-        "spec_repeated: a spec of %s/%s appears twice in a tree, so its job runs twice. %s", queue, name, remedy
+        "spec_repeated: a spec of %s/%s appears twice in a tree, so its job runs twice. %s",
+        queue,
+        name,
+        remedy,
     )
 
 
-def merge_by_key(under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
+def merge_by_key(
+    under: JobRef[Any, Any], key: str, children: Mapping[str, Spec[Any]]
+) -> pb.AddFlowMergeRequest:
     """Build a request that adds children to the job with the given idempotency key."""
-    target = pb.AddFlowMergeRequest.KeyTarget(queue=under.queue, name=under.name, idempotency_key=key)
+    target = pb.AddFlowMergeRequest.KeyTarget(
+        queue=under.queue, name=under.name, idempotency_key=key
+    )
     return _merge(pb.AddFlowMergeRequest(key=target), children)
 
 
-def merge_under(lease: types_pb2.Lease, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
+def merge_under(
+    lease: types_pb2.Lease, children: Mapping[str, Spec[Any]]
+) -> pb.AddFlowMergeRequest:
     """Build a request that adds children to a running job, which is identified by its lease."""
     return _merge(pb.AddFlowMergeRequest(lease=lease), children)
 
 
-def _merge(request: pb.AddFlowMergeRequest, children: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
+def _merge(
+    request: pb.AddFlowMergeRequest, children: Mapping[str, Spec[Any]]
+) -> pb.AddFlowMergeRequest:
     _put_children(request.children, children)
     return request
 
@@ -183,7 +202,9 @@ def _put(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
     if spec.on_failure is not None:
         known = proto_values.enum_values(types_pb2.ChildFailurePolicy)
         if spec.on_failure not in known:
-            raise ValueError(f"on_failure: must be one of {', '.join(known)}, got {spec.on_failure!r}")
+            raise ValueError(
+                f"on_failure: must be one of {', '.join(known)}, got {spec.on_failure!r}"
+            )
         node.on_failure = cast("types_pb2.ChildFailurePolicy", known[spec.on_failure])
     if spec.children:
         _put_children(node.children, spec.children)
@@ -211,24 +232,35 @@ def _ensure_key(root: types_pb2.FlowNode) -> bool:
 async def _find_flow_id(client: Client, root: types_pb2.FlowNode) -> str:
     job = root.graph if root.HasField("graph") else root.job
     steps = (*root.graph.steps, *root.graph.finally_steps)
-    if not (queue := next((step.job.queue for step in steps if step.HasField("job")), root.job.queue)):
+    if not (
+        queue := next((step.job.queue for step in steps if step.HasField("job")), root.job.queue)
+    ):
         return ""  # Only the broker knows the queue of a graph that consists of templates.
-    request = receipt_service_pb2.GetReceiptRequest(queue=queue, name=job.name, idempotency_key=job.idempotency_key)
+    request = receipt_service_pb2.GetReceiptRequest(
+        queue=queue, name=job.name, idempotency_key=job.idempotency_key
+    )
     try:
         return (await client.call(receipt_service_pb2.GetReceiptResponse, request)).receipt.job_id
     except errors.ReceiptNotFound:
         return ""
 
 
-async def get_tree(client: Client, flow_id: str, depth: int | None, max_children: int | None) -> pb.GetFlowResponse:
-    request = pb.GetFlowRequest(job_id=flow_id, from_root=True, depth=depth or 0, max_children=max_children or 0)
+async def get_tree(
+    client: Client, flow_id: str, depth: int | None, max_children: int | None
+) -> pb.GetFlowResponse:
+    request = pb.GetFlowRequest(
+        job_id=flow_id, from_root=True, depth=depth or 0, max_children=max_children or 0
+    )
     return await client.call(pb.GetFlowResponse, request, timeout_s=FLOW_TIMEOUT_S)
 
 
 async def get_children(client: Client, job_id: str) -> list[pb.ChildValue]:
     """Return all direct children of a job in the order they were added."""
     request = pb.GetChildrenValuesRequest(job_id=job_id, page_size=1_000)
-    pages = all_pages(request, lambda: client.call(pb.GetChildrenValuesResponse, request, timeout_s=FLOW_TIMEOUT_S))
+    pages = all_pages(
+        request,
+        lambda: client.call(pb.GetChildrenValuesResponse, request, timeout_s=FLOW_TIMEOUT_S),
+    )
     return [child async for page in pages for child in page.children]
 
 
@@ -261,25 +293,37 @@ async def cancel(client: Client, flow_id: str, reason: str, force: bool = False)
 
 
 async def retry(
-    client: Client, flow_id: str, reset_attempts: bool, done: str | Sequence[str] = "", result: object = ...
+    client: Client,
+    flow_id: str,
+    reset_attempts: bool,
+    done: str | Sequence[str] = "",
+    result: object = ...,
 ) -> int:
     """Retry a flow's failed jobs and return their number.
 
-    `done` names the failed steps to record as completed instead, and `result` is the result to record, or `...` for
-    none. The request is sent only once, because a repeat would report a different count.
+    `done` names the failed steps to record as completed instead, and `result` is the result to
+    record, or `...` for none. The request is sent only once, because a repeat would report a
+    different count.
     """
     request = _retry_request(flow_id, done, result)
     request.reset_attempts = reset_attempts
     response = await Admin(client.transport()).retry_flow(request)
     if response.later_steps:  # These steps ran after the failure, and the retry does not undo them.
-        _log.warning("retry_after_later_steps: flow %s: %s", flow_id, job_reasons.later_steps(response.later_steps))
+        _log.warning(
+            "retry_after_later_steps: flow %s: %s",
+            flow_id,
+            job_reasons.later_steps(response.later_steps),
+        )
     return response.retried_count
 
 
-async def plan_retry(client: Client, flow_id: str, done: str | Sequence[str], result: object) -> pb.PlanRetryResponse:
+async def plan_retry(
+    client: Client, flow_id: str, done: str | Sequence[str], result: object
+) -> pb.PlanRetryResponse:
     """Ask the broker which jobs `retry` would reset, without changing the flow.
 
-    `done` names the failed steps to record as completed, and `result` is the result to record, or `...` for none.
+    `done` names the failed steps to record as completed, and `result` is the result to record, or
+    `...` for none.
     """
     return await retry_plans.fetch(Admin(client.transport()), _retry_request(flow_id, done, result))
 
@@ -287,7 +331,8 @@ async def plan_retry(client: Client, flow_id: str, done: str | Sequence[str], re
 def _retry_request(flow_id: str, done: str | Sequence[str], result: object) -> pb.RetryFlowRequest:
     """Build the request to retry a flow.
 
-    `done` names the steps to record as completed. `result` is `...` if it was omitted, because None is a valid result.
+    `done` names the steps to record as completed. `result` is `...` if it was omitted, because None
+    is a valid result.
     """
     request = pb.RetryFlowRequest(flow_id=flow_id)
     if done:

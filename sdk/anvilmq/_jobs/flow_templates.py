@@ -29,9 +29,11 @@ class Concurrency(NamedTuple):
     """Limits the concurrent runs of a template. Pass it to `Anvil.store_template`.
 
     Attributes:
-        limit: The maximum number of runs at a time, up to 1,000. Other runs wait in line for a slot.
+        limit: The maximum number of runs at a time, up to 1,000. Other runs wait in line for a
+            slot.
         key: A parameter, such as `param("database")`, or `run_date`. Each value has its own slots.
-        name: Templates with the same name share their slots. It needs a token that is authorized for every queue.
+        name: Templates with the same name share their slots. It needs a token that is authorized
+            for every queue.
         timeout: How long a run waits for a slot before it fails. It defaults to one day.
     """
 
@@ -64,12 +66,16 @@ def build(
 
 def _concurrency(concurrency: Concurrency) -> pb.TemplateConcurrency:
     if not isinstance(concurrency, Concurrency):
-        raise TypeError(f"concurrency: must be a Concurrency, such as Concurrency(limit=1), got {concurrency!r}")
+        raise TypeError(
+            f"concurrency: must be a Concurrency, such as Concurrency(limit=1), got {concurrency!r}"
+        )
     limit, key, name, timeout = concurrency
     if type(limit) is not int or not 1 <= limit <= 1_000:
         raise ValueError(f"concurrency.limit: must be an integer from 1 to 1000, got {limit!r}")
     if not isinstance(key, Reference | None):
-        raise TypeError(f'concurrency.key: must be a reference, such as param("database"), got {key!r}')
+        raise TypeError(
+            f'concurrency.key: must be a reference, such as param("database"), got {key!r}'
+        )
     return pb.TemplateConcurrency(
         limit=limit,
         key="" if key is None else msgspec.json.decode(references.encode(key)[0]),
@@ -81,7 +87,9 @@ def _concurrency(concurrency: Concurrency) -> pb.TemplateConcurrency:
 async def store(client: Client, template: pb.FlowTemplate, *, dry_run: bool = False) -> bool:
     """Create or update a template, and return whether it changed."""
     request = pb.UpsertFlowTemplateRequest(template=template, dry_run=dry_run)
-    return (await client.call(pb.UpsertFlowTemplateResponse, request)).outcome != types_pb2.UPSERT_OUTCOME_UNCHANGED
+    return (
+        await client.call(pb.UpsertFlowTemplateResponse, request)
+    ).outcome != types_pb2.UPSERT_OUTCOME_UNCHANGED
 
 
 async def find_queue(client: Client, root: types_pb2.FlowNode) -> str:
@@ -91,8 +99,12 @@ async def find_queue(client: Client, root: types_pb2.FlowNode) -> str:
     steps = (*root.graph.steps, *root.graph.finally_steps)
     if queue := next((step.job.queue for step in steps if step.HasField("job")), ""):
         return queue
-    request = pb.GetFlowTemplateRequest(name=next(step.template.name for step in steps if step.HasField("template")))
-    return await find_queue(client, (await client.call(pb.GetFlowTemplateResponse, request)).template.root)
+    request = pb.GetFlowTemplateRequest(
+        name=next(step.template.name for step in steps if step.HasField("template"))
+    )
+    return await find_queue(
+        client, (await client.call(pb.GetFlowTemplateResponse, request)).template.root
+    )
 
 
 def _parameter(name: str, value: Any) -> pb.FlowParameter:
@@ -102,7 +114,9 @@ def _parameter(name: str, value: Any) -> pb.FlowParameter:
             f"parameters[{name!r}]: must be str, int, float, bool, dict, list or such a value, got {value!r}"
         )
     return pb.FlowParameter(
-        name=name, type=kind, default_json=None if is_required else msgspec.json.encode(value).decode()
+        name=name,
+        type=kind,
+        default_json=None if is_required else msgspec.json.encode(value).decode(),
     )
 
 

@@ -21,7 +21,8 @@ Scalar = str | int | float | bool | None
 def _warn_of_boolean_use() -> bool:
     """Warn that a condition was used as a Python boolean, and return True, as any non-empty tuple would.
 
-    Raising would break working programs that write `if condition:` to mean `if condition is not None:`.
+    Raising would break working programs that write `if condition:` to mean
+    `if condition is not None:`.
     """
     warnings.warn(
         "a condition is always true in Python, so `and`, `or`, `not` and `if` do not evaluate it. "
@@ -71,12 +72,18 @@ class Reference:
     def __getitem__(self, field: str | int) -> Reference:
         if not self._name.startswith(("steps.", "item", "flow.errors", "params.")):
             raise TypeError(f"{self!r} cannot be indexed. Only results, items and parameters can.")
-        if not (type(field) is int and field >= 0) and not (isinstance(field, str) and _FIELD.fullmatch(field)):
-            raise ValueError(f'a field must be an index from 0, or a name without . ( ) " or \\, got {field!r}')
+        if not (type(field) is int and field >= 0) and not (
+            isinstance(field, str) and _FIELD.fullmatch(field)
+        ):
+            raise ValueError(
+                f'a field must be an index from 0, or a name without . ( ) " or \\, got {field!r}'
+            )
         return Reference(f"{self._name}.{field}")
 
     def _unavailable(self, *_: object) -> NoReturn:
-        raise TypeError(f"{self!r} has no value until the flow runs. Pass it as a whole value in a step's payload.")
+        raise TypeError(
+            f"{self!r} has no value until the flow runs. Pass it as a whole value in a step's payload."
+        )
 
     # These would otherwise silently send the repr, always be true, or index forever.
     __str__ = __format__ = __bool__ = __iter__ = _unavailable
@@ -121,13 +128,17 @@ def encode(value: Any) -> tuple[bytes, bool]:
         if isinstance(custom, Reference):
             return msgspec.Raw(_MARK + custom._name.encode() + _MARK)  # noqa: SLF001
         if isinstance(getattr(custom, "result", None), Reference):
-            raise TypeError(f"{custom!r} is not a value. Pass step.result, or list the step in depends_on")
+            raise TypeError(
+                f"{custom!r} is not a value. Pass step.result, or list the step in depends_on"
+            )
         return _codec.encode_custom(custom)
 
     try:
         pieces = msgspec.json.encode(value, enc_hook=mark).split(_MARK)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise errors.PayloadInvalid("$", f"{type(value).__name__} cannot be encoded: {error}") from error
+        raise errors.PayloadInvalid(
+            "$", f"{type(value).__name__} cannot be encoded: {error}"
+        ) from error
     pieces[::2] = map(escape, pieces[::2])
     pieces[1::2] = [b'"$(%s)"' % name for name in pieces[1::2]]
     return b"".join(pieces), len(pieces) > 1
@@ -138,4 +149,6 @@ def escape(data: bytes) -> bytes:
     if b"$(" not in data:
         return data
     # The broker does not scan object keys, which are the strings before a colon.
-    return _JSON_STRING.sub(lambda match: match[0] if match[2] else match[1].replace(b"$(", b"$$("), data)
+    return _JSON_STRING.sub(
+        lambda match: match[0] if match[2] else match[1].replace(b"$(", b"$$("), data
+    )

@@ -17,12 +17,18 @@ _MAX_NAME_LENGTH: Final = 128
 
 def template_name(scheduler: str) -> str:
     name = f"schedule:{scheduler}"
-    return name if len(name) <= _MAX_NAME_LENGTH else f"schedule:{hashlib.sha256(scheduler.encode()).hexdigest()}"
+    return (
+        name
+        if len(name) <= _MAX_NAME_LENGTH
+        else f"schedule:{hashlib.sha256(scheduler.encode()).hexdigest()}"
+    )
 
 
 async def store(client: Client, scheduler: str, root: types_pb2.FlowNode, *, dry_run: bool) -> bool:
     """Create or update a scheduler's template, and return whether it changed."""
-    template = flow_templates.build(template_name(scheduler), root, {}, f"The flow that scheduler {scheduler} runs.")
+    template = flow_templates.build(
+        template_name(scheduler), root, {}, f"The flow that scheduler {scheduler} runs."
+    )
     return await flow_templates.store(client, template, dry_run=dry_run)
 
 

@@ -36,7 +36,11 @@ class Signature(NamedTuple):
 
 def positional(fn: Callable[..., Any]) -> list[inspect.Parameter]:
     kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-    return [parameter for parameter in type_hints.signature(fn).parameters.values() if parameter.kind in kinds]
+    return [
+        parameter
+        for parameter in type_hints.signature(fn).parameters.values()
+        if parameter.kind in kinds
+    ]
 
 
 def read(fn: Callable[..., Any]) -> Signature:
@@ -46,7 +50,9 @@ def read(fn: Callable[..., Any]) -> Signature:
     named = positional(fn)
     others = named[2:]
     if len(named) < 2:
-        others = [item for item in parameters if item.kind in {kinds.VAR_POSITIONAL, kinds.KEYWORD_ONLY}]
+        others = [
+            item for item in parameters if item.kind in {kinds.VAR_POSITIONAL, kinds.KEYWORD_ONLY}
+        ]
     if any(item.default is kinds.empty for item in others):
         raise TypeError(
             f"{name} must accept (job, args), (job), (args) or no arguments. Pass several values in one dataclass or"

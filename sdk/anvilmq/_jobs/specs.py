@@ -45,7 +45,8 @@ _CELERY_METHODS: Final = {
 class Spec(msgspec.Struct, Generic[R], frozen=True):
     """A job or tree of jobs that has not been added yet.
 
-    Create one with `JobRef.spec` and pass it to `Anvil.add_bulk`, `Anvil.add_flow` or `Anvil.schedule`.
+    Create one with `JobRef.spec` and pass it to `Anvil.add_bulk`, `Anvil.add_flow` or
+    `Anvil.schedule`.
 
     Attributes:
         ref: The job's definition.
@@ -70,7 +71,9 @@ class Spec(msgspec.Struct, Generic[R], frozen=True):
             TypeError: The spec sets `children` or `on_failure`.
         """
         if self.children or self.on_failure is not None:
-            raise TypeError(f"{call} does not accept flows, but {self.ref!r} has children or on_failure. Use add_flow.")
+            raise TypeError(
+                f"{call} does not accept flows, but {self.ref!r} has children or on_failure. Use add_flow."
+            )
 
     @property
     def wire(self) -> types_pb2.JobSpec:
@@ -82,7 +85,9 @@ class Spec(msgspec.Struct, Generic[R], frozen=True):
 
 def not_a_spec_error(value: object, requirement: str) -> TypeError:
     if not isinstance(value, JobRef):
-        return TypeError(f"{requirement}, got {type(value).__name__}. Create one with the job's spec() method.")
+        return TypeError(
+            f"{requirement}, got {type(value).__name__}. Create one with the job's spec() method."
+        )
     name = getattr(getattr(value, "fn", None), "__name__", "job")
     return TypeError(f"{requirement}. Use {name}.spec(...).")
 
@@ -144,15 +149,23 @@ class JobRef(Generic[A, R]):
                 f"queue name must be 1 to 128 characters from A-Z a-z 0-9 _ . : - and not start with . : or -, got {queue!r}"
             )
         if not option_values.is_job_name(name):
-            raise ValueError(f"job name must be 1 to 128 bytes without control characters, got {name!r}")
+            raise ValueError(
+                f"job name must be 1 to 128 bytes without control characters, got {name!r}"
+            )
         self.app = app
         self.queue = queue
         self.name = name
         self.options = dict(defaults)
-        self._handler_limits = [name for name in options.HANDLER_LIMITS if defaults.get(name) is not None]
+        self._handler_limits = [
+            name for name in options.HANDLER_LIMITS if defaults.get(name) is not None
+        ]
         strict, full_name = app.strict_payloads, f"{queue}/{name}"
-        self.payload_encoder = CheckedEncoder("payload", full_name, lambda: self.payload_type, strict=strict)
-        self.result_encoder = CheckedEncoder("result", full_name, lambda: self.result_type, strict=strict)
+        self.payload_encoder = CheckedEncoder(
+            "payload", full_name, lambda: self.payload_type, strict=strict
+        )
+        self.result_encoder = CheckedEncoder(
+            "result", full_name, lambda: self.result_type, strict=strict
+        )
         spec = types_pb2.JobSpec(queue=queue, name=name)
         options.apply(spec, self.options)
         self._encoded_defaults = spec.SerializeToString()
@@ -165,7 +178,9 @@ class JobRef(Generic[A, R]):
 
         def __getattr__(self, name: str) -> Any:
             remedy = f". Use {_CELERY_METHODS[name]}." if name in _CELERY_METHODS else ""
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{remedy}")
+            raise AttributeError(
+                f"{type(self).__name__!r} object has no attribute {name!r}{remedy}"
+            )
 
     @property
     def payload_type(self) -> type[A]:
@@ -184,21 +199,23 @@ class JobRef(Generic[A, R]):
     async def add(self, args: Any = _OMITTED, **options: Unpack[AddOptions]) -> Handle[R]:
         """Add a job and wait until the broker has stored it.
 
-        Concurrent calls are batched automatically, and a lost connection never adds a job twice. If you cancel the
-        call, the job is added only if it was already sent.
+        Concurrent calls are batched automatically, and a lost connection never adds a job twice. If
+        you cancel the call, the job is added only if it was already sent.
 
         Args:
-            args: The payload, limited to 1 MiB by default. Bytes are sent unchanged and other values as JSON. The
-                worker checks the payload's type and fails the job permanently if it does not match. Omit it if
-                the handler takes no payload.
+            args: The payload, limited to 1 MiB by default. Bytes are sent unchanged and other
+                values as JSON. The worker checks the payload's type and fails the job permanently
+                if it does not match. Omit it if the handler takes no payload.
             **options: Options for this job. See `AddOptions`.
 
         Returns:
             A handle to the job.
 
         Raises:
-            Unavailable: The timeout expired. The error's `outcome` shows whether the job may have been added.
-            PayloadInvalid: The payload cannot be encoded, or would lose data such as a NaN or a pydantic secret.
+            Unavailable: The timeout expired. The error's `outcome` shows whether the job may have
+                been added.
+            PayloadInvalid: The payload cannot be encoded, or would lose data such as a NaN or a
+                pydantic secret.
             PayloadTooLarge: The payload exceeds the broker's limit.
             QueueFull: The queue has reached its size limit.
             IdempotencyKeyReused: The key was used with a different request.
@@ -237,7 +254,9 @@ class JobRef(Generic[A, R]):
         if adds.full:
             adds.wait_for_capacity_sync(deadline)
         job, size = self._build(args, options)
-        if not self.app.middleware and not ((options or self._has_newer_defaults) and client.unconfirmed([job.spec])):
+        if not self.app.middleware and not (
+            (options or self._has_newer_defaults) and client.unconfirmed([job.spec])
+        ):
             return self._handle_for(adds.add_sync(job, size, deadline))
         return self._add_spec_sync(Spec(self, job, size), deadline)
 
@@ -285,11 +304,12 @@ class JobRef(Generic[A, R]):
 
         Args:
             args: The payload.
-            children: The jobs that must finish before this one starts, by keys of 1 to 128 bytes. This job's `delay`
-                and `expires_after` count from the time they finish.
-            on_failure: How a permanent failure of this job affects its parent. With "ignore" (the default), the parent
-                runs when all children finish. "fail_parent" fails the parent, "continue_parent" starts it immediately,
-                and "block_parent" holds it until this job succeeds or is deleted.
+            children: The jobs that must finish before this one starts, by keys of 1 to 128 bytes.
+                This job's `delay` and `expires_after` count from the time they finish.
+            on_failure: How a permanent failure of this job affects its parent. With "ignore" (the
+                default), the parent runs when all children finish. "fail_parent" fails the parent,
+                "continue_parent" starts it immediately, and "block_parent" holds it until this job
+                succeeds or is deleted.
             **options: Options for this job. See `SpecOptions`.
 
         Returns:
@@ -303,12 +323,16 @@ class JobRef(Generic[A, R]):
         """
         if children:
             require_children(children)
-        return Spec(self, *self._build(args, options), dict(children) if children else {}, on_failure)
+        return Spec(
+            self, *self._build(args, options), dict(children) if children else {}, on_failure
+        )
 
     def _spec_with_references(self, data: bytes, overrides: Mapping[str, Any]) -> Spec[R]:
         """Return a spec for a step whose payload the broker completes. Only the worker can check its type."""
         if self.app.codec is not None:
-            raise TypeError("the broker cannot fill in references in an app with a codec. Pass plain values instead.")
+            raise TypeError(
+                "the broker cannot fill in references in an app with a codec. Pass plain values instead."
+            )
         encoded = self._encode_options(overrides)
         return Spec(self, EncodedJob(encoded, data), len(encoded) + len(data) + _FRAMING_BYTES)
 
@@ -335,13 +359,17 @@ class JobRef(Generic[A, R]):
 
     async def _jobs(self, client: Client, options: ListOptions) -> list[JobInfo[A, R]]:
         if "name" in options:
-            raise TypeError("name is set by the job type. Use app.queue(...).jobs() to list other jobs.")
+            raise TypeError(
+                "name is set by the job type. Use app.queue(...).jobs() to list other jobs."
+            )
         return await list_jobs(client, self.queue, {**options, "name": self.name}, lambda _: self)
 
     def _build(self, args: object, overrides: SpecOptions | AddOptions) -> tuple[EncodedJob, int]:
         if args is _OMITTED:
             if self._needs_payload and self.payload_type is not type(None):
-                raise TypeError(f"{self.queue}/{self.name} needs a payload. Pass it as the first argument.")
+                raise TypeError(
+                    f"{self.queue}/{self.name} needs a payload. Pass it as the first argument."
+                )
             args = None
         data, content_type = self.payload_encoder.encode(args, self.app.codec)
         if len(data) > MAX_PAYLOAD_BYTES:
@@ -359,9 +387,12 @@ class JobRef(Generic[A, R]):
         if (
             overrides
             and overrides.get("idempotency_key")
-            and overrides.get("idempotency_mode", self.options.get("idempotency_mode")) != "release_on_finish"
+            and overrides.get("idempotency_mode", self.options.get("idempotency_mode"))
+            != "release_on_finish"
         ):
-            digest = call_digests.of_payload(args, self.app.codec) + call_digests.of_options(overrides)
+            digest = call_digests.of_payload(args, self.app.codec) + call_digests.of_options(
+                overrides
+            )
             encoded += types_pb2.JobSpec(call_digest=digest).SerializeToString()
         return EncodedJob(encoded, data), len(encoded) + len(data) + _FRAMING_BYTES
 
@@ -370,7 +401,8 @@ class JobRef(Generic[A, R]):
         if content_type:
             spec.content_type = content_type
         for state in ("completed", "failed"):
-            # The definition's count would delete the job before the retention time that this call chooses.
+            # The definition's count would delete the job before the retention time that this call
+            # chooses.
             if overrides.get(f"retain_{state}") is not None and f"keep_{state}" in self.options:
                 options.apply(spec, {f"keep_{state}": None})
         options.apply(spec, overrides)

@@ -58,14 +58,24 @@ class _StubReplay(Replay):
 
     is_stub = True
 
-    def __init__(self, attempt: Attempt, inbox: Iterable[types.Checkpoint], children: Mapping[str, Any]) -> None:
-        super().__init__(attempt, inbox, lambda text: attempt.reports.append_log(attempt, "warning", text))
+    def __init__(
+        self, attempt: Attempt, inbox: Iterable[types.Checkpoint], children: Mapping[str, Any]
+    ) -> None:
+        super().__init__(
+            attempt, inbox, lambda text: attempt.reports.append_log(attempt, "warning", text)
+        )
         self._children = children
 
     def find(self, kind: types.CheckpointKind, name: str) -> types.Checkpoint | None:
         if kind == types.CHECKPOINT_KIND_CALL and name not in self._children:
-            raise LookupError(f"the stub has no outcome for call {name!r}. Use Job.stub(children={{{name!r}: ...}}).")
-        if kind in (types.CHECKPOINT_KIND_STEP, types.CHECKPOINT_KIND_STEP_FAILURE, types.CHECKPOINT_KIND_PATCH):
+            raise LookupError(
+                f"the stub has no outcome for call {name!r}. Use Job.stub(children={{{name!r}: ...}})."
+            )
+        if kind in (
+            types.CHECKPOINT_KIND_STEP,
+            types.CHECKPOINT_KIND_STEP_FAILURE,
+            types.CHECKPOINT_KIND_PATCH,
+        ):
             return None
         ends = kind in (types.CHECKPOINT_KIND_SLEEP, types.CHECKPOINT_KIND_CALL)
         status = types.CHECKPOINT_STATUS_DONE if ends else types.CHECKPOINT_STATUS_TIMED_OUT
@@ -75,12 +85,19 @@ class _StubReplay(Replay):
         return False
 
 
-def _inbox(signals: Mapping[str, Any], messages: Mapping[str, Iterable[Any]]) -> Iterator[types.Checkpoint]:
+def _inbox(
+    signals: Mapping[str, Any], messages: Mapping[str, Iterable[Any]]
+) -> Iterator[types.Checkpoint]:
     sent = [(types.CHECKPOINT_KIND_SIGNAL, name, "", value) for name, value in signals.items()]
     for name, values in messages.items():
-        sent += [(types.CHECKPOINT_KIND_MESSAGE, f"{name} {index}", name, value) for index, value in enumerate(values)]
+        sent += [
+            (types.CHECKPOINT_KIND_MESSAGE, f"{name} {index}", name, value)
+            for index, value in enumerate(values)
+        ]
     for kind, name, signal, value in sent:
-        checkpoint = types.Checkpoint(kind=kind, name=name, signal=signal, status=types.CHECKPOINT_STATUS_PENDING)
+        checkpoint = types.Checkpoint(
+            kind=kind, name=name, signal=signal, status=types.CHECKPOINT_STATUS_PENDING
+        )
         checkpoint.value, checkpoint.content_type = _codec.encode(value)
         yield checkpoint
 
@@ -101,9 +118,14 @@ class _StubApp:
     async def call(self, _response_type: object, request: Any, *, timeout_s: float) -> Any:
         if isinstance(request, flow.AddFlowMergeRequest):
             return flow.AddFlowMergeResponse(
-                children=[flow.AddedNode(key=child.key, job_id=f"stub-{child.key}") for child in request.children]
+                children=[
+                    flow.AddedNode(key=child.key, job_id=f"stub-{child.key}")
+                    for child in request.children
+                ]
             )
-        return flow.GetChildrenValuesResponse(children=[_child(key, child) for key, child in self._children.items()])
+        return flow.GetChildrenValuesResponse(
+            children=[_child(key, child) for key, child in self._children.items()]
+        )
 
     async def send(self, response_type: object, request: Any, timeout_s: float) -> Any:
         return await self.call(response_type, request, timeout_s=timeout_s)
@@ -163,7 +185,11 @@ def stub_attempt(
         definition=cast(
             "Any",
             SimpleNamespace(
-                name=delivery.name, is_async=True, strict=False, app=_StubApp(children or {}), payload_encoder=encoder
+                name=delivery.name,
+                is_async=True,
+                strict=False,
+                app=_StubApp(children or {}),
+                payload_encoder=encoder,
             ),
         ),
         slots=cast("Any", None),

@@ -1,10 +1,11 @@
 """Batches concurrent `add` calls into messages, called frames, on one gRPC stream.
 
-Only one frame is in flight at a time, so jobs are added in call order. Jobs that arrive in the meantime form the next
-frame, and no batching timer is needed.
+Only one frame is in flight at a time, so jobs are added in call order. Jobs that arrive in the
+meantime form the next frame, and no batching timer is needed.
 
-If the stream breaks, the frame is resent unchanged with the same sequence number. The broker recognizes it and replays
-its response. A frame is dropped once all of its callers have stopped waiting.
+If the stream breaks, the frame is resent unchanged with the same sequence number. The broker
+recognizes it and replays its response. A frame is dropped once all of its callers have stopped
+waiting.
 """
 
 from __future__ import annotations
@@ -24,7 +25,15 @@ import msgspec
 from anvilmq import errors
 from anvilmq._producer.backlog import Backlog
 from anvilmq._producer.direct_adds import DirectAdds
-from anvilmq._producer.entries import ADD_STREAM, Added, EncodedJob, Entry, Frame, deliver, read_outcomes
+from anvilmq._producer.entries import (
+    ADD_STREAM,
+    Added,
+    EncodedJob,
+    Entry,
+    Frame,
+    deliver,
+    read_outcomes,
+)
 from anvilmq._transport import Transport, retry, threads
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
@@ -49,7 +58,9 @@ class AddBatcher:
     Deadlines are in monotonic seconds.
     """
 
-    def __init__(self, io: Io, connect: Callable[[], Transport], *, rng: Callable[[], float]) -> None:
+    def __init__(
+        self, io: Io, connect: Callable[[], Transport], *, rng: Callable[[], float]
+    ) -> None:
         self._io = io
         self._clock = io.clock
         self._connect = connect
@@ -124,7 +135,8 @@ class AddBatcher:
         if loop is None:
             self._dispatch()
         elif self._waking is not loop:
-            # Do not mark the backlog as notified yet. If this loop stops first, the next caller must send the wakeup.
+            # Do not mark the backlog as notified yet. If this loop stops first, the next caller
+            # must send the wakeup.
             self._waking = loop
             loop.call_soon(self._dispatch)
 
@@ -137,7 +149,9 @@ class AddBatcher:
         elif self._backlog.next_deadline < self._timer_at:
             self._io.call_soon(self._schedule_timer)
 
-    def _on_direct_response(self, frame: Frame, response: job_service_pb2.AddJobStreamResponse | None) -> None:
+    def _on_direct_response(
+        self, frame: Frame, response: job_service_pb2.AddJobStreamResponse | None
+    ) -> None:
         if response is None or response.HasField("refused"):
             self._io.call_soon(partial(self._take_over, frame, response))
         elif self._backlog.repay(frame):
@@ -155,7 +169,8 @@ class AddBatcher:
     async def flush(self) -> None:
         """Wait until every job queued so far has succeeded or failed."""
         if self._stream_state is None and self._frame is not None and self._frame.abandoned:
-            # If every caller has stopped waiting for the current batch, do not wait for a reconnect to send it.
+            # If every caller has stopped waiting for the current batch, do not wait for a reconnect
+            # to send it.
             self._fail_frame(_unavailable(self._frame.outcome, "all callers stopped waiting"))
         # Register before checking, because a direct frame can finish at any moment.
         done = asyncio.Event()
@@ -189,7 +204,9 @@ class AddBatcher:
         self._wakeup.set()
         self._schedule_timer()
 
-    def _take_over(self, frame: Frame, rejection: job_service_pb2.AddJobStreamResponse | None) -> None:
+    def _take_over(
+        self, frame: Frame, rejection: job_service_pb2.AddJobStreamResponse | None
+    ) -> None:
         """Continue with a direct frame that was rejected or whose stream ended."""
         if self._backlog.reclaim(frame) is None:
             return
@@ -204,7 +221,8 @@ class AddBatcher:
     def _on_runner_done(self, runner: asyncio.Task[None]) -> None:
         if runner.cancelled() or (error := runner.exception()) is None:
             return
-        # This is a bug in the SDK or transport. Fail the current frame and restart, so that later adds work.
+        # This is a bug in the SDK or transport. Fail the current frame and restart, so that later
+        # adds work.
         _log.error("add_stream_failed", exc_info=error)
         self._runner = None
         self._fail_frame(errors.Internal(f"{type(error).__name__}: {error}"))
@@ -260,14 +278,18 @@ class AddBatcher:
 
     async def _read(self, state: _StreamState) -> errors.AnvilError:
         try:
-            async with aclosing(self._connect().stream(ADD_STREAM, self._write(state))) as responses:
+            async with aclosing(
+                self._connect().stream(ADD_STREAM, self._write(state))
+            ) as responses:
                 async for response in responses:
                     self._on_response(state, response)
         except errors.AnvilError as error:
             return error
         return _unavailable("unknown", "the broker closed the stream")
 
-    async def _write(self, state: _StreamState) -> AsyncGenerator[job_service_pb2.AddJobStreamRequest, None]:
+    async def _write(
+        self, state: _StreamState
+    ) -> AsyncGenerator[job_service_pb2.AddJobStreamRequest, None]:
         while True:
             if self._backing_off or state.in_flight is not None or not self._has_frame():
                 await self._wakeup.wait()
@@ -292,12 +314,17 @@ class AddBatcher:
             self._frame = self._backlog.take()
         return self._frame is not None
 
-    def _on_response(self, state: _StreamState, response: job_service_pb2.AddJobStreamResponse) -> None:
+    def _on_response(
+        self, state: _StreamState, response: job_service_pb2.AddJobStreamResponse
+    ) -> None:
         frame, state.in_flight = state.in_flight, None
         if not state.responded:
             state.responded = True
             if self._broken_since is not None:
-                _log.info("add_stream_back: reconnected after %.1f s", self._clock.monotonic() - self._broken_since)
+                _log.info(
+                    "add_stream_back: reconnected after %.1f s",
+                    self._clock.monotonic() - self._broken_since,
+                )
         if frame is None or frame is not self._frame:
             return
         if response.HasField("refused"):
@@ -317,7 +344,8 @@ class AddBatcher:
         if isinstance(error, errors.Overloaded):
             frame.first_sent_at = None
         elif isinstance(error, errors.Unavailable):
-            # A broker that is shutting down may not know whether it stored the frame, so resend it unchanged.
+            # A broker that is shutting down may not know whether it stored the frame, so resend it
+            # unchanged.
             pass
         elif index is not None and index < len(frame.entries) > 1:
             rejected = frame.entries[index]
@@ -328,7 +356,9 @@ class AddBatcher:
             self._fail_frame(error)
             return
         self._backing_off = True
-        self._pause = self._clock.call_later(retry.delay_s(0.0, self._rng(), error), self._end_backoff)
+        self._pause = self._clock.call_later(
+            retry.delay_s(0.0, self._rng(), error), self._end_backoff
+        )
 
     def _end_backoff(self) -> None:
         self._backing_off = False
@@ -353,7 +383,9 @@ class AddBatcher:
         self._backlog.finished(entries)
         self._notify_callers(entries, outcomes)
 
-    def _notify_callers(self, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]) -> None:
+    def _notify_callers(
+        self, entries: Sequence[Entry], outcomes: Sequence[Added | Exception]
+    ) -> None:
         deliver(entries, outcomes)
         self._on_entries_removed()
 
@@ -380,7 +412,9 @@ class AddBatcher:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at = first
-        self._timer = self._clock.call_later(max(0.0, first - self._clock.monotonic()), self._expire_entries)
+        self._timer = self._clock.call_later(
+            max(0.0, first - self._clock.monotonic()), self._expire_entries
+        )
 
     def _expire_entries(self) -> None:
         if (overdue := self._backlog.overdue(self._clock.monotonic())) is not None:
@@ -396,7 +430,9 @@ class AddBatcher:
         if frame is not None and late:
             deliver(late, [self._timeout_error(frame.outcome) for _ in late])
         expired, tickets = self._backlog.expire(now, framed)
-        self._notify_callers([*expired, *tickets], [self._timeout_error("not_sent") for _ in (*expired, *tickets)])
+        self._notify_callers(
+            [*expired, *tickets], [self._timeout_error("not_sent") for _ in (*expired, *tickets)]
+        )
         if (
             frame is not None
             and frame.abandoned
@@ -414,7 +450,9 @@ class AddBatcher:
             if outcome == "not_sent"
             else "timed out waiting for the broker to acknowledge the job"
         )
-        return _unavailable(outcome, f"{message}; {self._last_error}" if self._last_error else message)
+        return _unavailable(
+            outcome, f"{message}; {self._last_error}" if self._last_error else message
+        )
 
 
 def _unavailable(outcome: errors.Outcome, message: str) -> errors.Unavailable:

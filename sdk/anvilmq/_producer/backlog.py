@@ -1,8 +1,8 @@
 """A bounded, thread-safe FIFO queue of jobs that are waiting to be sent.
 
-When the queue is full, a caller queues a placeholder, called a ticket, and waits before it encodes its payload. The
-size of a waiting payload is unknown and is estimated from recent jobs, so the byte limit can be exceeded by about one
-frame.
+When the queue is full, a caller queues a placeholder, called a ticket, and waits before it encodes
+its payload. The size of a waiting payload is unknown and is estimated from recent jobs, so the byte
+limit can be exceeded by about one frame.
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ FRAME_BYTES: Final = 1 << 20
 class Backlog:
     """The queue of unsent jobs, which it hands out in numbered frames.
 
-    A job counts toward the size limits from `put` until `finished`, including while it is being sent. The I/O loop
-    gets frames from `take`, and other threads from `lend`. Only one frame is out at a time.
+    A job counts toward the size limits from `put` until `finished`, including while it is being
+    sent. The I/O loop gets frames from `take`, and other threads from `lend`. Only one frame is out
+    at a time.
     """
 
     def __init__(self) -> None:
@@ -67,7 +68,11 @@ class Backlog:
             self._waiting.append(entry)
             self._jobs += 1
             self._bytes += entry.size
-            return self._track_deadline(entry.deadline) if entry.deadline < self.next_deadline else not self._notified
+            return (
+                self._track_deadline(entry.deadline)
+                if entry.deadline < self.next_deadline
+                else not self._notified
+            )
 
     def queue(self, ticket: Entry) -> bool:
         """Register a caller that is waiting for capacity. Return whether to wake the I/O loop."""
@@ -128,7 +133,11 @@ class Backlog:
     def overdue(self, now: float) -> Frame | None:
         """Return the lent frame if one of its deadlines has passed."""
         lent = self._lent
-        return lent if lent is not None and any(entry.deadline <= now for entry in lent.entries) else None
+        return (
+            lent
+            if lent is not None and any(entry.deadline <= now for entry in lent.entries)
+            else None
+        )
 
     def finished(self, entries: Sequence[Entry]) -> None:
         """Free the capacity used by entries that have succeeded or failed."""
@@ -140,7 +149,10 @@ class Backlog:
         if not self._tickets:
             return []
         with self._lock:
-            capacity = min(MAX_JOBS - self._jobs, math.ceil((MAX_BYTES - self._bytes) / max(self._mean_size, 1)))
+            capacity = min(
+                MAX_JOBS - self._jobs,
+                math.ceil((MAX_BYTES - self._bytes) / max(self._mean_size, 1)),
+            )
             admitted: list[Entry] = []
             while self._tickets and len(admitted) < capacity:
                 ticket = self._tickets.popleft()
@@ -158,7 +170,12 @@ class Backlog:
             tickets = _remove_expired(self._tickets, now)
             self._release(entries)
             lent = self._lent.entries if self._lent is not None else ()
-            rest = (*self._waiting, *self._tickets, *lent, *(entry for entry in framed if not entry.resolved))
+            rest = (
+                *self._waiting,
+                *self._tickets,
+                *lent,
+                *(entry for entry in framed if not entry.resolved),
+            )
             self.next_deadline = min((entry.deadline for entry in rest), default=math.inf)
         return entries, tickets
 

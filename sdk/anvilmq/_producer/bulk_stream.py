@@ -24,7 +24,9 @@ class BulkStream:
         self._responses: asyncio.Queue[AddJobStreamResponse | None]
         self.is_busy = False
 
-    async def send(self, request: AddJobStreamRequest, timeout_s: float) -> AddJobStreamResponse | None:
+    async def send(
+        self, request: AddJobStreamRequest, timeout_s: float
+    ) -> AddJobStreamResponse | None:
         """Return the broker's response, or None if the stream ends first. A timeout or cancellation ends it."""
         reader = self._reader
         if reader is None or reader.done() or reader.cancelling():

@@ -1,7 +1,8 @@
 """Sends the batches of a bulk add.
 
-Repeated small batches share a stream. Other batches, and any that the stream fails to add, are sent as unary calls.
-If a response is lost, the batch is resent with the same sequence number and the broker replays its response.
+Repeated small batches share a stream. Other batches, and any that the stream fails to add, are sent
+as unary calls. If a response is lost, the batch is resent with the same sequence number and the
+broker replays its response.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from anvilmq._transport.clock import Clock
 from anvilmq_proto.v1 import job_service_pb2
 
 ADD_BULK: Final = method(
-    "JobService", "AddJobBulk", job_service_pb2.AddJobBulkRequest, job_service_pb2.AddJobBulkResponse
+    "JobService",
+    "AddJobBulk",
+    job_service_pb2.AddJobBulkRequest,
+    job_service_pb2.AddJobBulkResponse,
 )
 BATCH_JOBS: Final = 1_000
 BATCH_BYTES: Final = 8 << 20
@@ -27,7 +31,9 @@ BATCH_TIMEOUT_S: Final = 30.0
 MAX_STREAMED_BYTES: Final = 256 << 10
 """A larger batch gains little from the stream."""
 
-_Request = TypeVar("_Request", job_service_pb2.AddJobBulkRequest, job_service_pb2.AddJobStreamRequest)
+_Request = TypeVar(
+    "_Request", job_service_pb2.AddJobBulkRequest, job_service_pb2.AddJobStreamRequest
+)
 
 
 class Lane:
@@ -46,7 +52,9 @@ class Lane:
 class Lanes:
     """A thread-safe pool of producer IDs. Each bulk add uses its own ID, which keeps its batches in order."""
 
-    def __init__(self, clock: Clock, transport: Callable[[], Transport], *, rng: Callable[[], float]) -> None:
+    def __init__(
+        self, clock: Clock, transport: Callable[[], Transport], *, rng: Callable[[], float]
+    ) -> None:
         self._clock = clock
         self._transport = transport
         self._rng = rng
@@ -64,18 +72,28 @@ class Lanes:
         """Return a producer ID to the pool. It must not have a batch in flight."""
         self._free.append(lane)
 
-    async def send(self, lane: Lane, batch: Sequence[EncodedJob], timeout_s: float, *, atomic: bool) -> BatchResponse:
+    async def send(
+        self, lane: Lane, batch: Sequence[EncodedJob], timeout_s: float, *, atomic: bool
+    ) -> BatchResponse:
         """Send a batch from the I/O loop, retrying until the timeout."""
         lane.seq += 1
         deadline = self._clock.monotonic() + timeout_s
         if self._should_stream(lane, batch):
             frame = _build_request(job_service_pb2.AddJobStreamRequest, lane, batch, atomic=atomic)
-            if (response := await self._try_stream(frame, min(timeout_s, BATCH_TIMEOUT_S) / 2)) is not None:
+            if (
+                response := await self._try_stream(frame, min(timeout_s, BATCH_TIMEOUT_S) / 2)
+            ) is not None:
                 return response
         request = _build_request(job_service_pb2.AddJobBulkRequest, lane, batch, atomic=atomic)
         try:
             return await retry.call_until(
-                deadline, self._transport, self._clock, self._rng, ADD_BULK, request, try_s=BATCH_TIMEOUT_S
+                deadline,
+                self._transport,
+                self._clock,
+                self._rng,
+                ADD_BULK,
+                request,
+                try_s=BATCH_TIMEOUT_S,
             )
         except (errors.DeadlineExceeded, errors.Cancelled) as error:
             raise errors.Unavailable(error.message) from error
@@ -89,21 +107,30 @@ class Lanes:
             return False
         return sum([len(spec) + len(data) for spec, data in batch]) <= MAX_STREAMED_BYTES
 
-    async def _try_stream(self, frame: job_service_pb2.AddJobStreamRequest, timeout_s: float) -> BatchResponse | None:
+    async def _try_stream(
+        self, frame: job_service_pb2.AddJobStreamRequest, timeout_s: float
+    ) -> BatchResponse | None:
         """Return the response, or None if the batch must be resent as a unary call."""
         deadline = self._clock.monotonic() + timeout_s
         response = await self._stream.send(frame, timeout_s)
-        # If the token loses its scope, an open stream rejects each job, whereas a new call fails as a whole.
+        # If the token loses its scope, an open stream rejects each job, whereas a new call fails as
+        # a whole.
         if response is None or any(response.job_ids):
             return response
-        if response.HasField("refused") and retry.is_transient(error := errors.from_item_error(response.refused)):
+        if response.HasField("refused") and retry.is_transient(
+            error := errors.from_item_error(response.refused)
+        ):
             remaining_s = max(0.0, deadline - self._clock.monotonic())
             await self._clock.sleep(min(retry.delay_s(0.0, self._rng(), error), remaining_s))
         return None
 
 
-def _build_request(message: type[_Request], lane: Lane, batch: Sequence[EncodedJob], *, atomic: bool) -> _Request:
-    atomicity = job_service_pb2.ATOMICITY_ALL_OR_NOTHING if atomic else job_service_pb2.ATOMICITY_PER_ITEM
+def _build_request(
+    message: type[_Request], lane: Lane, batch: Sequence[EncodedJob], *, atomic: bool
+) -> _Request:
+    atomicity = (
+        job_service_pb2.ATOMICITY_ALL_OR_NOTHING if atomic else job_service_pb2.ATOMICITY_PER_ITEM
+    )
     request = message(atomic=atomicity, producer_id=lane.producer_id, seq=lane.seq)
     put_jobs(request.jobs, batch)
     return request

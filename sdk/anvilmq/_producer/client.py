@@ -65,7 +65,12 @@ class Client:
     @classmethod
     def over_grpc(cls, settings: Settings) -> Client:
         """Create a gRPC client that uses the shared I/O thread."""
-        client = cls(settings, SHARED.acquire(), lambda: selection.create_transport(settings), release=SHARED.release)
+        client = cls(
+            settings,
+            SHARED.acquire(),
+            lambda: selection.create_transport(settings),
+            release=SHARED.release,
+        )
         client.io.clients.add(client)
         atexit.register(client.exit)
         return client
@@ -90,7 +95,9 @@ class Client:
         """Run `fn(self, *args)` on the I/O loop."""
         return self.io.run(lambda: fn(self, *args))
 
-    def call(self, response_type: type[Resp], request: Message, *, timeout_s: float = CALL_S) -> Reply[Resp]:
+    def call(
+        self, response_type: type[Resp], request: Message, *, timeout_s: float = CALL_S
+    ) -> Reply[Resp]:
         """Call the idempotent RPC that returns `response_type`, retrying transient errors until the timeout."""
 
         async def send_if_supported() -> Resp:
@@ -103,13 +110,17 @@ class Client:
     async def send(self, response_type: type[Resp], request: Message, timeout_s: float) -> Resp:
         """A cheaper form of `call` for coroutines on the I/O loop, which does not check the broker's features."""
         method, deadline = method_returning(response_type), self.clock.monotonic() + timeout_s
-        return await retry.call_until(deadline, self.transport, self.clock, self.rng, method, request, try_s=timeout_s)
+        return await retry.call_until(
+            deadline, self.transport, self.clock, self.rng, method, request, try_s=timeout_s
+        )
 
     def unconfirmed(self, specs: Iterable[bytes]) -> dict[str, str]:
         """Return the fields of encoded jobs that need a feature that the broker is not yet known to have."""
         if self._features >= features.OF_JOBS:
             return {}
-        return {field: feature for spec in specs for field, feature in features.of_encoded(spec).items()}
+        return {
+            field: feature for spec in specs for field, feature in features.of_encoded(spec).items()
+        }
 
     async def require(self, needed: Mapping[str, str], timeout_s: float) -> None:
         """Raise Unimplemented if the broker would ignore one of these fields. Call this only on the I/O loop."""

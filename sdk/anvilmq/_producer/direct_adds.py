@@ -1,7 +1,8 @@
 """Sends a busy producer's frames from the calling thread, which saves four thread switches per frame.
 
-This path handles only success. After any other outcome, the I/O loop takes over the frame and resends it with the same
-sequence number. Responses arrive on the stream's own thread, so a caller's event loop may block or end at any time.
+This path handles only success. After any other outcome, the I/O loop takes over the frame and
+resends it with the same sequence number. Responses arrive on the stream's own thread, so a caller's
+event loop may block or end at any time.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ class DirectAdds:
     """Opens the direct stream while the producer is busy, and sends frames on it.
 
     Args:
-        on_response: Called on any thread with each frame and its response, or with None if the stream ended first.
+        on_response: Called on any thread with each frame and its response, or with None if the
+            stream ended first.
     """
 
     def __init__(
@@ -57,7 +59,8 @@ class DirectAdds:
         try:
             stream.send(frame.message, partial(self._on_response, frame))
         except BaseException:
-            # After a KeyboardInterrupt, other threads' jobs must not stay behind a frame that may not have been sent.
+            # After a KeyboardInterrupt, other threads' jobs must not stay behind a frame that may
+            # not have been sent.
             self._stream = None
             stream.close()
             self._on_response(frame, None)

@@ -10,7 +10,9 @@ import msgspec
 
 from anvilmq_proto.v1 import types_pb2
 
-Operation = Literal["add", "add_bulk", "add_flow", "add_flow_bulk", "add_flow_merge", "add_children", "run_template"]
+Operation = Literal[
+    "add", "add_bulk", "add_flow", "add_flow_bulk", "add_flow_merge", "add_children", "run_template"
+]
 
 
 class Enqueue(msgspec.Struct, eq=False):
@@ -18,12 +20,13 @@ class Enqueue(msgspec.Struct, eq=False):
 
     Attributes:
         operation: The name of the method that was called, without any `_sync` suffix.
-        jobs: A copy of each job as a protobuf `JobSpec`, with fields such as `queue`, `name`, `labels` and `data`. Only
-            the top job of each tree is listed, but a graph lists the job of each step. The list is empty for a template,
-            which the broker expands.
-        headers: Headers to add to every job in the request, including descendants. A job's own headers take precedence.
-        job_ids: The IDs of `jobs`, or of a template's root job, once the broker has responded. A step has the ID of
-            its flow, and a rejected item of a bulk add has an empty ID.
+        jobs: A copy of each job as a protobuf `JobSpec`, with fields such as `queue`, `name`,
+            `labels` and `data`. Only the top job of each tree is listed, but a graph lists the job
+            of each step. The list is empty for a template, which the broker expands.
+        headers: Headers to add to every job in the request, including descendants. A job's own
+            headers take precedence.
+        job_ids: The IDs of `jobs`, or of a template's root job, once the broker has responded. A
+            step has the ID of its flow, and a rejected item of a bulk add has an empty ID.
     """
 
     operation: Operation

@@ -13,7 +13,10 @@ from anvilmq._transport import method, waiters
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
 ADD_STREAM: Final = method(
-    "JobService", "AddJobStream", job_service_pb2.AddJobStreamRequest, job_service_pb2.AddJobStreamResponse
+    "JobService",
+    "AddJobStream",
+    job_service_pb2.AddJobStreamRequest,
+    job_service_pb2.AddJobStreamResponse,
 )
 
 BatchResponse = job_service_pb2.AddJobStreamResponse | job_service_pb2.AddJobBulkResponse
@@ -35,14 +38,17 @@ Added = str | Duplicate
 class EncodedJob(NamedTuple):
     """A serialized `JobSpec` and its separate payload.
 
-    Keeping them apart lets jobs of one definition share a spec and avoids an extra copy of each payload.
+    Keeping them apart lets jobs of one definition share a spec and avoids an extra copy of each
+    payload.
     """
 
     spec: bytes
     data: bytes
 
 
-def put_jobs(jobs: RepeatedCompositeFieldContainer[types_pb2.JobSpec], encoded: Iterable[EncodedJob]) -> None:
+def put_jobs(
+    jobs: RepeatedCompositeFieldContainer[types_pb2.JobSpec], encoded: Iterable[EncodedJob]
+) -> None:
     """Append jobs to a request's repeated field."""
     add = jobs.add
     for spec, data in encoded:
@@ -57,7 +63,8 @@ class Entry(msgspec.Struct, eq=False):
     Attributes:
         job: The job to send, or None for a ticket.
         deadline: Monotonic time at which the caller times out.
-        resolved: Whether the result has been dispatched to the caller. Only the thread that handles its frame sets this.
+        resolved: Whether the result has been dispatched to the caller. Only the thread that handles
+            its frame sets this.
     """
 
     job: EncodedJob | None
@@ -105,7 +112,10 @@ def read_outcomes(count: int, response: BatchResponse) -> list[Added | Exception
     """Return a result or error for each of the `count` jobs in a request."""
     outcomes: list[Added | Exception] = list(response.job_ids)
     if len(outcomes) != count:
-        return [errors.Internal(f"the broker returned {len(outcomes)} results for {count} jobs") for _ in range(count)]
+        return [
+            errors.Internal(f"the broker returned {len(outcomes)} results for {count} jobs")
+            for _ in range(count)
+        ]
     for earlier in response.earlier:
         outcomes[earlier.index] = Duplicate(
             job_id=response.job_ids[earlier.index],

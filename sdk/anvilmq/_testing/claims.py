@@ -38,7 +38,9 @@ class ClaimGate:
             self._update()
 
     async def admit_async_jobs(
-        self, is_waiting: Callable[[JobDef[Any, Any]], Awaitable[bool]], settle: Callable[[], Awaitable[None]]
+        self,
+        is_waiting: Callable[[JobDef[Any, Any]], Awaitable[bool]],
+        settle: Callable[[], Awaitable[None]],
     ) -> None:
         """Open the gate briefly whenever an async handler that shares a queue with sync handlers has a job."""
         while self.async_handlers:

@@ -26,5 +26,6 @@ class EngineClock:
         return max(1, math.ceil(min(by_ms, due_at * 1_000 - 1e-6 - self.monotonic_ms())))
 
     def advance(self, by_ms: int) -> None:
-        # The engine knows only its own timers. Without this limit it would skip past a worker's lease renewals.
+        # The engine knows only its own timers. Without this limit it would skip past a worker's
+        # lease renewals.
         self._clock.advance_to((self.monotonic_ms() + self.limit_step(by_ms)) / 1_000)

@@ -30,7 +30,9 @@ class HandlerWaits:
 
     def select(self, attempts: Iterable[Attempt]) -> list[Attempt]:
         """Return the attempts that can finish without help from the test."""
-        return [a for a in attempts if (a, a.cause) not in self._abandoned and not _depends_on_test(a)]
+        return [
+            a for a in attempts if (a, a.cause) not in self._abandoned and not _depends_on_test(a)
+        ]
 
     def abandon(self, attempts: Iterable[Attempt]) -> None:
         for attempt in attempts:
@@ -78,8 +80,12 @@ def _depends_on_test(attempt: Attempt) -> bool:
     if module == "asyncio.tasks" and innermost.f_code.co_name == "sleep":
         return bool(innermost.f_locals["delay"] > HANDLER_WAIT_S)
     if module in ("asyncio.locks", "asyncio.queues"):
-        # Network libraries wait on these primitives during real I/O. The wait depends on the test only if it comes
-        # from the handler's own module, or from the test environment, which blocks a handler to simulate a crash.
-        return calling_module in (getattr(attempt.definition.fn, "__module__", None), "anvilmq.testing")
+        # Network libraries wait on these primitives during real I/O. The wait depends on the test
+        # only if it comes from the handler's own module, or from the test environment, which blocks
+        # a handler to simulate a crash.
+        return calling_module in (
+            getattr(attempt.definition.fn, "__module__", None),
+            "anvilmq.testing",
+        )
     # A handler that is suspended inside the SDK is waiting for the test's broker.
     return bool(module.startswith("anvilmq."))

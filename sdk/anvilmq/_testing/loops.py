@@ -64,7 +64,8 @@ _current_call: ContextVar[_Call | None] = ContextVar("anvilmq_test_call", defaul
 class BlockingEnvIo(EnvIo):
     """Runs on a background loop, and holds sync handlers back until something waits for jobs.
 
-    The test's own thread runs them where possible, so that they share its database transaction and never race with it.
+    The test's own thread runs them where possible, so that they share its database transaction and
+    never race with it.
 
     Attributes:
         overran: Whether a handler has returned after the call that started it had finished.
@@ -87,14 +88,20 @@ class BlockingEnvIo(EnvIo):
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
         if threading.get_ident() == self._loop_thread:
             return super().run(work)  # A nested call belongs to the call that made it.
-        call = _Call() if threading.get_ident() == self._test_thread and not running_loop() else None
+        call = (
+            _Call() if threading.get_ident() == self._test_thread and not running_loop() else None
+        )
 
         async def run_as_call() -> T:
             _current_call.set(call)
             return await work()
 
         reply = super().run(run_as_call)
-        return reply if call is None else _BlockingReply(reply.future, functools.partial(self._serve, call))
+        return (
+            reply
+            if call is None
+            else _BlockingReply(reply.future, functools.partial(self._serve, call))
+        )
 
     @contextlib.contextmanager
     def waiting_for_jobs(self) -> Iterator[None]:
@@ -119,7 +126,8 @@ class BlockingEnvIo(EnvIo):
             self._dispatch()
 
     def _dispatch(self) -> None:
-        # The test's thread may be blocked in a test client whose view is waiting, so it cannot be relied on.
+        # The test's thread may be blocked in a test client whose view is waiting, so it cannot be
+        # relied on.
         while self._other_waiters and self._held:
             threads, attempt = self._held.popleft()
             threads.start(attempt)
@@ -130,7 +138,9 @@ class BlockingEnvIo(EnvIo):
         future.add_done_callback(lambda _: self._count_waiter(call, 0))
         while True:
             with self._changed:
-                self._changed.wait_for(lambda: future.done() or (call.waiting_for_jobs and self._held))
+                self._changed.wait_for(
+                    lambda: future.done() or (call.waiting_for_jobs and self._held)
+                )
                 if future.done():
                     return
                 threads, attempt = self._held.popleft()

@@ -61,9 +61,13 @@ class StubbedManifests(Listener):
         not serve. The rest go to the returned copy of `app`, in which stubs replace the handlers
         that they match.
         """
-        runner = Runner(self.runner_app, self._bundle, self._stubs, clock, listener=self, is_test=True)
+        runner = Runner(
+            self.runner_app, self._bundle, self._stubs, clock, listener=self, is_test=True
+        )
         # A target is the queue and name of a step's job. An approval, for example, has none.
-        python_steps = [step for step in self._steps if step.target and step.target not in self._handlers]
+        python_steps = [
+            step for step in self._steps if step.target and step.target not in self._handlers
+        ]
         runner_jobs = routing.runner_jobs(self._handlers, python_steps, app)
         routing.define_handlers(self.runner_app, runner, runner_jobs)
         return routing.with_stubs(app, runner, self._steps, self._stubs)

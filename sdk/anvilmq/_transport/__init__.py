@@ -1,7 +1,7 @@
 """The interface through which the SDK calls a broker.
 
-`channel.Channel` implements it with grpcio, `fallback.FallbackChannel` with grpclib, and `loopback.Loopback` for an
-in-process broker.
+`channel.Channel` implements it with grpcio, `fallback.FallbackChannel` with grpclib, and
+`loopback.Loopback` for an in-process broker.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ def method(service: str, name: str, request: type[Req], response: type[Resp]) ->
         TypeError: The RPC uses different message types.
     """
     descriptor = request.DESCRIPTOR.file.services_by_name[service].methods_by_name[name]
-    if descriptor.input_type is not request.DESCRIPTOR or descriptor.output_type is not response.DESCRIPTOR:
+    if (
+        descriptor.input_type is not request.DESCRIPTOR
+        or descriptor.output_type is not response.DESCRIPTOR
+    ):
         raise TypeError(
             f"{service}.{name} takes {descriptor.input_type.name} and returns {descriptor.output_type.name}"
         )
@@ -60,24 +63,28 @@ def method_returning(response: type[Resp]) -> Method[Any, Resp]:
 class Transport(Protocol):
     """A connection to one broker. Call all methods on the I/O loop.
 
-    Failures are raised as `AnvilError` subclasses. The transport reloads the token file before it raises
-    Unauthenticated. It retries unary calls with the new token itself, but callers must reopen streams.
+    Failures are raised as `AnvilError` subclasses. The transport reloads the token file before it
+    raises Unauthenticated. It retries unary calls with the new token itself, but callers must
+    reopen streams.
     """
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
         """Send a request and wait up to `timeout_s` for the response."""
 
-    def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
+    def stream(
+        self, method: Method[Req, Resp], requests: AsyncIterator[Req]
+    ) -> AsyncGenerator[Resp, None]:
         """Start a streaming call and yield its responses.
 
-        Requests are read one at a time, and only once a connection exists. When `requests` ends, the call is
-        half-closed. Closing the returned generator cancels the call.
+        Requests are read one at a time, and only once a connection exists. When `requests` ends,
+        the call is half-closed. Closing the returned generator cancels the call.
         """
 
     async def wait_reachable(self) -> None:
         """Wait until an unreachable broker becomes reachable.
 
-        This never returns if the connection has not failed. It may raise after the transport is closed.
+        This never returns if the connection has not failed. It may raise after the transport is
+        closed.
         """
 
     async def close(self) -> None:

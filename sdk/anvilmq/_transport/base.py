@@ -51,19 +51,28 @@ class BaseChannel(abc.ABC):
         try:
             return await self._unary_once(method, request, timeout_s)
         except errors.Unauthenticated:
-            # An unauthenticated call has no effect, so it is safe to retry if the token has changed.
+            # An unauthenticated call has no effect, so it is safe to retry if the token has
+            # changed.
             if self._token == token:
                 raise
         return await self._unary_once(method, request, max(0.001, deadline - time.monotonic()))
 
     @abc.abstractmethod
-    async def _unary_once(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp: ...
+    async def _unary_once(
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp: ...
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         token, user = _identity.get()
         token, user = token or self._token, user or self._settings.user
-        metadata = (("authorization", f"Bearer {token}"), _CLIENT_HEADER) if token else (_CLIENT_HEADER,)
-        return (*metadata, ("anvilmq-user", quote(user[:256], safe="@:/+=", errors="replace"))) if user else metadata
+        metadata = (
+            (("authorization", f"Bearer {token}"), _CLIENT_HEADER) if token else (_CLIENT_HEADER,)
+        )
+        return (
+            (*metadata, ("anvilmq-user", quote(user[:256], safe="@:/+=", errors="replace")))
+            if user
+            else metadata
+        )
 
     def _reload_rejected_token(self, failure: errors.CallError) -> None:
         if isinstance(failure, errors.Unauthenticated) and not self._settings.token:

@@ -37,7 +37,8 @@ _OPTIONS: Final = (
     # A broker restarts in about a second, so keep the reconnect backoff short.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1_000),
-    # Despite its name, this is the time allowed for each connection attempt, including the handshake.
+    # Despite its name, this is the time allowed for each connection attempt, including the
+    # handshake.
     ("grpc.min_reconnect_backoff_ms", 4_000),
     # A restarted broker may have a new address. The default is 30 seconds.
     ("grpc.dns_min_time_between_resolutions_ms", 1_000),
@@ -69,7 +70,9 @@ class Channel(base.BaseChannel):
         self._failed_at: float | None = None
         self._channel: aio.Channel = _new_channel(aio, settings)
 
-    async def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
+    async def stream(
+        self, method: Method[Req, Resp], requests: AsyncIterator[Req]
+    ) -> AsyncGenerator[Resp, None]:
         await self._rebuild_if_failing()
         call = await self._start(method, requests)
         _live_objects.add(call)
@@ -84,7 +87,12 @@ class Channel(base.BaseChannel):
         except asyncio.CancelledError as error:
             _release_call(error)
             # read() also raises this when the writer cancels the call because `requests` failed.
-            if writer is not None and writer.done() and not writer.cancelled() and (failed := writer.exception()):
+            if (
+                writer is not None
+                and writer.done()
+                and not writer.cancelled()
+                and (failed := writer.exception())
+            ):
                 raise failed from None
             self._raise_if_closed()
             raise
@@ -111,9 +119,11 @@ class Channel(base.BaseChannel):
         if self._channel.get_state() is not failing:
             await asyncio.Event().wait()
         if self._reconnect_watch is None or self._reconnect_watch.done():
-            # All callers share one wait for a channel state change. gRPC cannot cancel such waits, so they would
-            # accumulate during an outage.
-            self._reconnect_watch = asyncio.create_task(self._channel.wait_for_state_change(failing))
+            # All callers share one wait for a channel state change. gRPC cannot cancel such waits,
+            # so they would accumulate during an outage.
+            self._reconnect_watch = asyncio.create_task(
+                self._channel.wait_for_state_change(failing)
+            )
         await asyncio.wait([self._reconnect_watch])
 
     async def close(self) -> None:
@@ -129,9 +139,14 @@ class Channel(base.BaseChannel):
     async def _rebuild_if_failing(self) -> None:
         """Replace a channel that keeps failing to connect.
 
-        A channel never reloads its certificates, and waits for up to two minutes before it repeats a failed DNS lookup.
+        A channel never reloads its certificates, and waits for up to two minutes before it repeats
+        a failed DNS lookup.
         """
-        if self._failed_at is None or self._active_calls or time.monotonic() - self._failed_at < REBUILD_AFTER_S:
+        if (
+            self._failed_at is None
+            or self._active_calls
+            or time.monotonic() - self._failed_at < REBUILD_AFTER_S
+        ):
             return
         self._failed_at = None
         if not self._closed and self._channel.get_state() is not grpc.ChannelConnectivity.READY:
@@ -145,7 +160,9 @@ class Channel(base.BaseChannel):
         await self._rebuild_if_failing()
         self._active_calls += 1
         try:
-            response = await self._callable(method)(request, timeout=timeout_s, metadata=self._metadata())
+            response = await self._callable(method)(
+                request, timeout=timeout_s, metadata=self._metadata()
+            )
         except aio.AioRpcError as error:
             _release_call(error)
             raise self._failure(error) from error
@@ -200,14 +217,19 @@ def _new_channel(api: ModuleType, settings: Settings) -> Any:
         *_OPTIONS,
         ("grpc.keepalive_time_ms", int(base.PING_INTERVAL_S * 1_000)),
         ("grpc.keepalive_timeout_ms", int(base.PING_TIMEOUT_S * 1_000)),
-        # This separate timeout applies when the peer still acknowledges TCP packets. The default is one minute.
+        # This separate timeout applies when the peer still acknowledges TCP packets. The default is
+        # one minute.
         ("grpc.http2.ping_timeout_ms", int(base.PING_TIMEOUT_S * 1_000)),
         ("grpc.enable_http_proxy", int(not is_local(settings.host))),
     )
     if settings.tls:
         pem = tls.load(settings)
         credentials = grpc.ssl_channel_credentials(pem.roots, pem.key, pem.certificate)
-        name = [("grpc.ssl_target_name_override", settings.tls_server_name)] if settings.tls_server_name else []
+        name = (
+            [("grpc.ssl_target_name_override", settings.tls_server_name)]
+            if settings.tls_server_name
+            else []
+        )
         channel = api.secure_channel(settings.address, credentials, options=[*options, *name])
     else:
         channel = api.insecure_channel(settings.address, options=options)
@@ -225,7 +247,8 @@ def is_local(host: str) -> bool:
 
 async def _write(call: Any, requests: AsyncIterator[Message]) -> None:
     try:
-        # Connect before reading a request, so that callers know nothing was sent if the broker is unreachable.
+        # Connect before reading a request, so that callers know nothing was sent if the broker is
+        # unreachable.
         await call.wait_for_connection()
         async for request in requests:
             await call.write(request)
@@ -246,8 +269,8 @@ def _release_call(error: BaseException) -> None:
 async def _final_status(call: Any, error: aio.AioRpcError) -> aio.AioRpcError:
     """Recover the real status of a failed stream.
 
-    If a write races with the server ending the call, gRPC first reports a generic internal error. The real status, such
-    as a rejected token, arrives about a millisecond later.
+    If a write races with the server ending the call, gRPC first reports a generic internal error.
+    The real status, such as a rejected token, arrives about a millisecond later.
     """
     if error.details() != "Internal error from Core":
         return error
@@ -256,10 +279,17 @@ async def _final_status(call: Any, error: aio.AioRpcError) -> aio.AioRpcError:
         if await call.code() is not grpc.StatusCode.INTERNAL:
             break
     return aio.AioRpcError(
-        await call.code(), await call.initial_metadata(), await call.trailing_metadata(), await call.details()
+        await call.code(),
+        await call.initial_metadata(),
+        await call.trailing_metadata(),
+        await call.details(),
     )
 
 
 def _read_failure(error: aio.AioRpcError, address: str) -> errors.CallError:
-    status = next((value for key, value in error.trailing_metadata() or () if key == _DETAILS), None)
-    return failures.to_error(address, error.code().value[0], error.details() or "", cast("bytes | None", status))
+    status = next(
+        (value for key, value in error.trailing_metadata() or () if key == _DETAILS), None
+    )
+    return failures.to_error(
+        address, error.code().value[0], error.details() or "", cast("bytes | None", status)
+    )

@@ -52,8 +52,8 @@ class SystemClock:
 def _pad_delay(seconds: float) -> float:
     """Lengthen a delay so that its timer never fires early.
 
-    Rounding in uvloop can fire a timer 1.5 ms early. Code that then rechecks its deadline would wait forever for a
-    timer that has already fired.
+    Rounding in uvloop can fire a timer 1.5 ms early. Code that then rechecks its deadline would
+    wait forever for a timer that has already fired.
     """
     return seconds + 0.002 if seconds > 0 else seconds
 
@@ -108,8 +108,8 @@ class ManualClock:
     def advance_to(self, moment: float) -> None:
         """Advance to `moment`, running each timer at its due time.
 
-        Tasks that the timers wake do not run until the caller yields to the event loop. If those tasks set more timers,
-        advance to `next_due_at()` repeatedly and yield between steps.
+        Tasks that the timers wake do not run until the caller yields to the event loop. If those
+        tasks set more timers, advance to `next_due_at()` repeatedly and yield between steps.
         """
         while (due_at := self.next_due_at()) is not None and due_at <= moment:
             timer = heapq.heappop(self._timers)[2]

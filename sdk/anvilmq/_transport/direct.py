@@ -1,7 +1,8 @@
 """A gRPC stream on which any thread can send without waking the I/O loop.
 
-grpcio's public APIs pass every message through two or three more threads. This module therefore uses the call object
-beneath them, which is not public. Callers must be able to do without it if a later grpcio changes that object.
+grpcio's public APIs pass every message through two or three more threads. This module therefore
+uses the call object beneath them, which is not public. Callers must be able to do without it if a
+later grpcio changes that object.
 """
 
 from __future__ import annotations
@@ -30,10 +31,14 @@ _ENDED: Final = "ended"
 class GrpcioDirectStream(Generic[Req, Resp]):
     """A `DirectStream` that owns `channel` and has one thread, which receives the responses."""
 
-    def __init__(self, channel: Any, method: Method[Req, Resp], metadata: tuple[tuple[str, str], ...]) -> None:
+    def __init__(
+        self, channel: Any, method: Method[Req, Resp], metadata: tuple[tuple[str, str], ...]
+    ) -> None:
         first, last = TESTED_VERSIONS
         if not first <= tuple(map(int, grpc.__version__.split(".")[:2])) <= last:
-            raise NotImplementedError(f"grpcio {grpc.__version__} has not been tested with direct streams")
+            raise NotImplementedError(
+                f"grpcio {grpc.__version__} has not been tested with direct streams"
+            )
         self.is_ready = False
         self.has_ended = False
         self.is_broken = False
@@ -80,7 +85,9 @@ class GrpcioDirectStream(Generic[Req, Resp]):
 
     def _give_up(self) -> None:
         self.is_broken = True
-        with contextlib.suppress(Exception):  # A broken logging handler must not keep the frame from its caller.
+        with contextlib.suppress(
+            Exception
+        ):  # A broken logging handler must not keep the frame from its caller.
             _log.warning("direct_adds_unavailable: adds will use the I/O thread", exc_info=True)
         self._cancel()
 
@@ -91,10 +98,14 @@ class GrpcioDirectStream(Generic[Req, Resp]):
                 with self._lock:
                     self._pending -= 1
                     self.has_ended |= event.tag == _ENDED or not event.success
-                    self.is_ready = not self.has_ended and (self.is_ready or event.tag == _CONNECTED)
+                    self.is_ready = not self.has_ended and (
+                        self.is_ready or event.tag == _CONNECTED
+                    )
                 if event.tag == _RESPONSE:
                     message = event.batch_operations[1].message()
-                    self._respond(None if message is None else self._response_type.FromString(message))
+                    self._respond(
+                        None if message is None else self._response_type.FromString(message)
+                    )
         except Exception:  # noqa: BLE001 - any part of the private API can change
             self._give_up()
         finally:

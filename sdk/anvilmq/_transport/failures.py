@@ -22,12 +22,15 @@ _HOST_MISMATCH: Final = (
 )
 
 
-def to_error(address: str, code: int, details: str, status: bytes | None = None) -> errors.CallError:
+def to_error(
+    address: str, code: int, details: str, status: bytes | None = None
+) -> errors.CallError:
     """Create the exception for a failed call. `status` is the serialized `google.rpc.Status`, if one was received."""
     if status is not None:
         with contextlib.suppress(DecodeError):
             return errors.from_status(status_pb2.Status.FromString(status))
-    # There are no status details, so the error came from gRPC itself or from a server that is not a broker.
+    # There are no status details, so the error came from gRPC itself or from a server that is not a
+    # broker.
     if code == code_pb2.UNIMPLEMENTED:
         details = f"unknown RPC ({details}). The server is not an AnvilMQ broker, or runs a different version"
     if _TOO_LARGE_FOR_PROXY.search(details):

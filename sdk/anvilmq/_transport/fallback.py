@@ -31,14 +31,16 @@ T = TypeVar("T")
 _CONNECT_TIMEOUT_S: Final = 10.0
 _POLL_INTERVAL_S: Final = 1.0
 _CONNECTION_LOST: Final = (StreamTerminatedError, H2Error, OSError)
-_sockets: weakref.WeakKeyDictionary[H2Protocol, tuple[int, os.stat_result]] = weakref.WeakKeyDictionary()
+_sockets: weakref.WeakKeyDictionary[H2Protocol, tuple[int, os.stat_result]] = (
+    weakref.WeakKeyDictionary()
+)
 
 
 class FallbackChannel(base.BaseChannel):
     """A `Transport` that connects on first use.
 
-    Each call runs in its own task. grpclib interrupts a call by cancelling its task, and could otherwise swallow a
-    cancellation that was meant for the caller.
+    Each call runs in its own task. grpclib interrupts a call by cancelling its task, and could
+    otherwise swallow a cancellation that was meant for the caller.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -50,7 +52,9 @@ class FallbackChannel(base.BaseChannel):
         self._unreachable = False
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    async def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
+    async def stream(
+        self, method: Method[Req, Resp], requests: AsyncIterator[Req]
+    ) -> AsyncGenerator[Resp, None]:
         responses: asyncio.Queue[Resp | None] = asyncio.Queue()
         call = self._spawn(self._run_stream(method, requests, responses))
         call.add_done_callback(lambda _: responses.put_nowait(None))
@@ -97,11 +101,17 @@ class FallbackChannel(base.BaseChannel):
         return response
 
     async def _run_stream(
-        self, method: Method[Req, Resp], requests: AsyncIterator[Req], responses: asyncio.Queue[Resp | None]
+        self,
+        method: Method[Req, Resp],
+        requests: AsyncIterator[Req],
+        responses: asyncio.Queue[Resp | None],
     ) -> None:
         async with self._call(method) as stream:
             await stream.send_request()
-            reader, writer = self._spawn(_read(stream, responses)), self._spawn(_write(stream, requests))
+            reader, writer = (
+                self._spawn(_read(stream, responses)),
+                self._spawn(_write(stream, requests)),
+            )
             try:
                 await asyncio.wait([reader, writer], return_when=asyncio.FIRST_COMPLETED)
                 half_closed = writer.done() and writer.result()
@@ -120,17 +130,26 @@ class FallbackChannel(base.BaseChannel):
         cardinality = Cardinality((method.client_streaming, method.server_streaming))  # type: ignore[call-arg]
         try:
             async with channel.request(
-                method.path, cardinality, method.request, method.response, timeout=timeout_s, metadata=self._metadata()
+                method.path,
+                cardinality,
+                method.request,
+                method.response,
+                timeout=timeout_s,
+                metadata=self._metadata(),
             ) as stream:
                 yield stream
         except GRPCError as error:
-            failure = failures.to_error(self._settings.address, error.status.value, error.message or "", error.details)
+            failure = failures.to_error(
+                self._settings.address, error.status.value, error.message or "", error.details
+            )
             self._reload_rejected_token(failure)
             raise failure from error
         except TimeoutError as error:
             raise self._deadline_exceeded() from error
         except _CONNECTION_LOST as error:
-            raise failures.to_error(self._settings.address, code_pb2.UNAVAILABLE, failures.SOCKET_CLOSED) from error
+            raise failures.to_error(
+                self._settings.address, code_pb2.UNAVAILABLE, failures.SOCKET_CLOSED
+            ) from error
 
     async def _connect(self) -> Channel:
         async with self._connecting:
@@ -141,7 +160,9 @@ class FallbackChannel(base.BaseChannel):
                         self._connection = (await self._channel.__connect__()).connection
                 except OSError as error:
                     self._unreachable = True
-                    raise failures.to_error(self._settings.address, code_pb2.UNAVAILABLE, _describe(error)) from error
+                    raise failures.to_error(
+                        self._settings.address, code_pb2.UNAVAILABLE, _describe(error)
+                    ) from error
                 self._unreachable = False
                 self._spawn(_close_when_dead(self._channel, self._connection))
             return self._channel
@@ -163,7 +184,11 @@ class FallbackChannel(base.BaseChannel):
         )
         port = int(self._settings.address.rpartition(":")[2])
         return _ResolvingChannel(
-            self._settings.host, port, ssl=self._context, config=config, status_details_codec=_RawStatus()
+            self._settings.host,
+            port,
+            ssl=self._context,
+            config=config,
+            status_details_codec=_RawStatus(),
         )
 
     def _spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -177,11 +202,17 @@ class FallbackChannel(base.BaseChannel):
 
     def _result(self, call: asyncio.Task[T]) -> T:
         if call.cancelled():
-            raise errors.Closed if self._closed else errors.Unreachable(self._settings.address, "Connection lost")
+            raise (
+                errors.Closed
+                if self._closed
+                else errors.Unreachable(self._settings.address, "Connection lost")
+            )
         return call.result()
 
     def _deadline_exceeded(self) -> errors.CallError:
-        return failures.to_error(self._settings.address, code_pb2.DEADLINE_EXCEEDED, "Deadline Exceeded")
+        return failures.to_error(
+            self._settings.address, code_pb2.DEADLINE_EXCEEDED, "Deadline Exceeded"
+        )
 
 
 class _ResolvingChannel(Channel):
@@ -189,7 +220,9 @@ class _ResolvingChannel(Channel):
 
     async def _create_connection(self) -> H2Protocol:
         # gevent replaces socket.getaddrinfo, but leaves _socket alone.
-        lookup = threads.call_in_thread(lambda: _socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM))
+        lookup = threads.call_in_thread(
+            lambda: _socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        )
         *preferred, last = (str(info[4][0]) for info in await asyncio.wrap_future(lookup))
         for address in preferred:
             try:
@@ -207,7 +240,9 @@ class _ResolvingChannel(Channel):
             address,
             self._port,
             ssl=self._ssl,
-            server_hostname=(self._config.ssl_target_name_override or self._host) if self._ssl else None,
+            server_hostname=(self._config.ssl_target_name_override or self._host)
+            if self._ssl
+            else None,
         )
         if hasattr(os, "fork") and (connected := transport.get_extra_info("socket")) is not None:
             _sockets[protocol] = (connected.fileno(), os.fstat(connected.fileno()))

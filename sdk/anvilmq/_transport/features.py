@@ -10,7 +10,11 @@ from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq._transport import Transport, method_returning
-from anvilmq_proto.v1.flow_template_service_pb2 import PARAMETER_TYPE_ARRAY, PARAMETER_TYPE_OBJECT, FlowTemplate
+from anvilmq_proto.v1.flow_template_service_pb2 import (
+    PARAMETER_TYPE_ARRAY,
+    PARAMETER_TYPE_OBJECT,
+    FlowTemplate,
+)
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 
@@ -65,7 +69,9 @@ _FIELDS_OF_FEATURE: Final = {
     "worker_settings": "ClaimJobsRequest.lease_ms ClaimJobsRequest.max_stalled RateLimitForRequest.reset_worker_limits",
 }
 FEATURE_OF_FIELD: Final = {
-    f"anvilmq.v1.{field}": feature for feature, fields in _FIELDS_OF_FEATURE.items() for field in fields.split()
+    f"anvilmq.v1.{field}": feature
+    for feature, fields in _FIELDS_OF_FEATURE.items()
+    for field in fields.split()
 }
 """The feature that each newer request field needs. A test compares this table with the API of each release."""
 _DESCRIPTIONS: Final = {
@@ -75,7 +81,10 @@ _DESCRIPTIONS: Final = {
     "done_steps": "marking several steps as done",
     "tick_at_ms": "backfill",
     **dict.fromkeys(("run_time_ms", "time_zone"), "setting a run's time or time zone"),
-    **dict.fromkeys(("anvilmq.v1.PlanRetryRequest.flow", "anvilmq.v1.PlanRetryRequest.job"), "a dry run of a retry"),
+    **dict.fromkeys(
+        ("anvilmq.v1.PlanRetryRequest.flow", "anvilmq.v1.PlanRetryRequest.job"),
+        "a dry run of a retry",
+    ),
     "message_id": "sending a message",
     "result_json": "a graph's own result",
     "all": "a list of conditions",
@@ -104,7 +113,9 @@ async def check(transport: Transport, request: Message, timeout_s: float) -> Non
 def require(needed: Mapping[str, str], info: GetServerInfoResponse) -> None:
     """Raise Unimplemented unless the broker has the feature that each field needs."""
     if missing := [field for field, feature in needed.items() if feature not in info.features]:
-        raise errors.Unimplemented(f"{min(missing)} needs a newer broker than {info.version}. Upgrade the broker.")
+        raise errors.Unimplemented(
+            f"{min(missing)} needs a newer broker than {info.version}. Upgrade the broker."
+        )
 
 
 def of_message(message: Message) -> dict[str, str]:
@@ -112,14 +123,17 @@ def of_message(message: Message) -> dict[str, str]:
 
     Each key describes a field for an error message, and its value is the name of the feature.
     """
-    # A template can also need a feature for a reference in its text, such as `$(params.database.host)`.
+    # A template can also need a feature for a reference in its text, such as
+    # `$(params.database.host)`.
     needed = _of_parameter_fields(message) if isinstance(message, FlowTemplate) else {}
     for field, value in message.ListFields():
         feature = FEATURE_OF_FIELD.get(field.full_name)
         # A queue setting of 0 or false needs no feature, because an older broker has it off anyway.
         is_disabled_queue_setting = feature and not value and "QueueConfig" in field.full_name
         if feature and not is_disabled_queue_setting:
-            description = _DESCRIPTIONS.get(field.full_name) or _DESCRIPTIONS.get(field.name, field.name)
+            description = _DESCRIPTIONS.get(field.full_name) or _DESCRIPTIONS.get(
+                field.name, field.name
+            )
             needed[description] = feature
         if isinstance(value, Message):
             needed |= of_message(value)
@@ -133,7 +147,9 @@ def of_message(message: Message) -> dict[str, str]:
 def _of_parameter_fields(template: FlowTemplate) -> dict[str, str]:
     """Find the references to a part of a parameter, which an older broker would reject as unknown placeholders."""
     types = (PARAMETER_TYPE_OBJECT, PARAMETER_TYPE_ARRAY)
-    if not (names := "|".join(re.escape(one.name) for one in template.parameters if one.type in types)):
+    if not (
+        names := "|".join(re.escape(one.name) for one in template.parameters if one.type in types)
+    ):
         return {}
     # The broker does not replace an escaped reference, or one that is the key of a JSON object.
     pattern = rf'(?<!\$)\$\(params\.(?:{names})\.[^()"]+\)(?![^"]*"\s*:)'

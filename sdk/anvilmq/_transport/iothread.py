@@ -1,7 +1,7 @@
 """The event loop that runs the SDK's network I/O, apart from the adds that `direct` carries.
 
-Each process has one I/O thread, because grpc.aio requires a single loop and a blocking handler must not delay lease
-renewals. `anvilmq.testing` uses the test's own loop instead.
+Each process has one I/O thread, because grpc.aio requires a single loop and a blocking handler must
+not delay lease renewals. `anvilmq.testing` uses the test's own loop instead.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ T = TypeVar("T")
 class Mailbox:
     """Schedules callbacks on an event loop from any thread, in order.
 
-    Waking a loop costs a system call and contention for the GIL, so a burst of callbacks shares one wakeup.
+    Waking a loop costs a system call and contention for the GIL, so a burst of callbacks shares one
+    wakeup.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -42,14 +43,17 @@ class Mailbox:
             self.loop.call_soon_threadsafe(self._drain)
 
     def _drain(self) -> None:
-        # Clear the flag first. A concurrent post then causes a spurious wakeup instead of a lost one.
+        # Clear the flag first. A concurrent post then causes a spurious wakeup instead of a lost
+        # one.
         self._woken = False
         for _ in range(len(self._calls)):
             call = self._calls.popleft()
             try:
                 call()
             except Exception as error:  # noqa: BLE001 - the remaining callbacks must still run
-                self.loop.call_exception_handler({"message": f"exception in callback {call!r}", "exception": error})
+                self.loop.call_exception_handler(
+                    {"message": f"exception in callback {call!r}", "exception": error}
+                )
 
 
 class Reply(Generic[T]):
@@ -80,8 +84,9 @@ class Io:
         self._pid = os.getpid()
         self._inbox = Mailbox(loop)
         self._stopping = False
-        # A forked child never unwinds the I/O thread's stack, so objects in this set are never finalized there.
-        # Finalizing an inherited connection could hang, or write to the parent's socket.
+        # A forked child never unwinds the I/O thread's stack, so objects in this set are never
+        # finalized there. Finalizing an inherited connection could hang, or write to the parent's
+        # socket.
         self.clients: set[object] = set()
 
     def check(self) -> None:
@@ -92,7 +97,8 @@ class Io:
     def call_soon(self, call: Callable[[], object]) -> None:
         """Schedule a callback on the I/O loop. It must not block or raise.
 
-        The callback is dropped if the loop is closed, because a handler thread can outlive its worker and app.
+        The callback is dropped if the loop is closed, because a handler thread can outlive its
+        worker and app.
         """
         try:
             self._inbox.post(call)
@@ -112,7 +118,9 @@ class Io:
     def stop(self) -> None:
         """Stop the I/O thread, if there is one, and wait for it to exit. This method is idempotent."""
 
-    def _start_work(self, work: Callable[[], Coroutine[Any, Any, T]], future: futures.Future[T]) -> None:
+    def _start_work(
+        self, work: Callable[[], Coroutine[Any, Any, T]], future: futures.Future[T]
+    ) -> None:
         """Link a new task to `future`. `asyncio.run_coroutine_threadsafe` cannot use a future that supports gevent."""
 
         async def run() -> T:
@@ -152,10 +160,12 @@ class IoThread(Io):
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._startup_error: BaseException | None = None
-        # Wait on a native lock, because the caller holds the process lock and must not switch greenlets.
+        # Wait on a native lock, because the caller holds the process lock and must not switch
+        # greenlets.
         self._starting = threads.native_lock()
         self._starting.acquire()
-        # A daemon thread lets a program exit without closing the app. An atexit hook flushes pending adds.
+        # A daemon thread lets a program exit without closing the app. An atexit hook flushes
+        # pending adds.
         self._thread = threads.start_daemon(self._serve, "anvilmq-io")
         self._starting.acquire()
         if self._startup_error is not None:
@@ -173,8 +183,8 @@ class IoThread(Io):
     def _serve(self) -> None:
         """Create the I/O loop and run it until it is stopped.
 
-        The loop must be created in this thread. Closing a uvloop loop interrupts system calls in the thread that
-        created it, which could truncate a large write in the user's thread.
+        The loop must be created in this thread. Closing a uvloop loop interrupts system calls in
+        the thread that created it, which could truncate a large write in the user's thread.
         """
         self._thread_id = threading.get_native_id()
         try:
@@ -231,7 +241,9 @@ def forbid_on_loop(name: str) -> None:
         asyncio.get_running_loop()
     except RuntimeError:
         return
-    raise RuntimeError(f"{name}_sync() blocks the running event loop. Use `await {name}()` instead.")
+    raise RuntimeError(
+        f"{name}_sync() blocks the running event loop. Use `await {name}()` instead."
+    )
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:
@@ -245,12 +257,15 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 def _discard_late_grpc_callbacks(loop: asyncio.AbstractEventLoop) -> None:
     """Make a loop that is about to close ignore the results of cancelled gRPC operations.
 
-    grpc.aio has no way to wait for these results. The next loop that uses gRPC receives them and forwards them to this
-    one, which would log "Event loop is closed". Other callers still receive that error.
+    grpc.aio has no way to wait for these results. The next loop that uses gRPC receives them and
+    forwards them to this one, which would log "Event loop is closed". Other callers still receive
+    that error.
     """
     schedule = loop.call_soon_threadsafe
 
-    def schedule_unless_grpc(callback: Callable[..., object], *args: Any, **options: Any) -> asyncio.Handle | None:
+    def schedule_unless_grpc(
+        callback: Callable[..., object], *args: Any, **options: Any
+    ) -> asyncio.Handle | None:
         if getattr(callback, "__module__", None) == "grpc._cython.cygrpc":
             return None
         return schedule(callback, *args, **options)

@@ -27,7 +27,11 @@ class InprocBroker(Protocol):
     ) -> Message: ...
 
     def stream(
-        self, method: str, requests: AsyncIterator[Message], *, metadata: Mapping[str, str] | None = None
+        self,
+        method: str,
+        requests: AsyncIterator[Message],
+        *,
+        metadata: Mapping[str, str] | None = None,
     ) -> AsyncGenerator[Message, None]: ...
 
 
@@ -45,13 +49,17 @@ class Loopback:
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
         try:
-            response = await self._broker.unary(method.path, request, metadata=self._metadata, timeout_s=timeout_s)
+            response = await self._broker.unary(
+                method.path, request, metadata=self._metadata, timeout_s=timeout_s
+            )
         except Exception as error:
             raise _translate_error(error) from error
         self._maybe_drop(method)
         return cast("Resp", response)
 
-    async def stream(self, method: Method[Req, Resp], requests: AsyncIterator[Req]) -> AsyncGenerator[Resp, None]:
+    async def stream(
+        self, method: Method[Req, Resp], requests: AsyncIterator[Req]
+    ) -> AsyncGenerator[Resp, None]:
         responses = self._broker.stream(method.path, requests, metadata=self._metadata)
         async with aclosing(responses):
             try:

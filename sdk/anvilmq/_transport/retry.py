@@ -19,9 +19,12 @@ OUTAGE_FRACTION: Final = 0.5
 def is_transient(error: errors.CallError) -> bool:
     """Return whether retrying an idempotent call could succeed.
 
-    gRPC reports a connection lost in mid-message as INTERNAL or UNKNOWN. The broker's own errors always have a reason.
+    gRPC reports a connection lost in mid-message as INTERNAL or UNKNOWN. The broker's own errors
+    always have a reason.
     """
-    if isinstance(error, (errors.Unavailable, errors.DeadlineExceeded, errors.Cancelled, errors.Overloaded)):
+    if isinstance(
+        error, (errors.Unavailable, errors.DeadlineExceeded, errors.Cancelled, errors.Overloaded)
+    ):
         return True
     return isinstance(error, (errors.Internal, errors.Unknown)) and not error.reason
 
@@ -29,10 +32,12 @@ def is_transient(error: errors.CallError) -> bool:
 def delay_s(outage_s: float, jitter: float, error: errors.CallError | None = None) -> float:
     """Return the delay before the next retry, given a random `jitter` in [0, 1).
 
-    The delay grows with the length of the outage. Doubling it on each failure would overshoot a quick broker restart.
-    Any delay that the broker requested is added.
+    The delay grows with the length of the outage. Doubling it on each failure would overshoot a
+    quick broker restart. Any delay that the broker requested is added.
     """
-    retry_after_s = error.retry_after.total_seconds() if error is not None and error.retry_after else 0.0
+    retry_after_s = (
+        error.retry_after.total_seconds() if error is not None and error.retry_after else 0.0
+    )
     return retry_after_s + jitter * min(MAX_WINDOW_S, max(MIN_WINDOW_S, OUTAGE_FRACTION * outage_s))
 
 
@@ -67,7 +72,9 @@ async def call_until(
     while True:
         remaining_s = deadline - clock.monotonic()
         try:
-            return await transport().unary(method, request, timeout_s=max(0.001, min(try_s, remaining_s)))
+            return await transport().unary(
+                method, request, timeout_s=max(0.001, min(try_s, remaining_s))
+            )
         except errors.CallError as error:
             now = clock.monotonic()
             pause_s = delay_s(now - began_at, rng(), error)

@@ -1,6 +1,7 @@
 """Lets the async and blocking versions of a method share one implementation that runs in the caller's thread.
 
-The implementation is a generator. It yields each pending reply and receives its result or exception.
+The implementation is a generator. It yields each pending reply and receives its result or
+exception.
 """
 
 from __future__ import annotations

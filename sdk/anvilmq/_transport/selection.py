@@ -1,6 +1,7 @@
 """Chooses the gRPC library for this process.
 
-grpcio is faster, but it hangs under gevent and in a process that inherited its state through a fork.
+grpcio is faster, but it hangs under gevent and in a process that inherited its state through a
+fork.
 """
 
 from __future__ import annotations

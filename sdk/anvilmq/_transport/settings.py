@@ -28,7 +28,8 @@ class Settings(msgspec.Struct, frozen=True):
         client_cert_file: The certificate for mutual TLS, if any.
         client_key_file: Its private key, or None if the certificate file contains the key.
         transport: The gRPC library to use: "grpcio", "grpclib" or "auto".
-        tls_server_name: The name to verify in the broker's certificate when `address` is a forwarded port.
+        tls_server_name: The name to verify in the broker's certificate when `address` is a
+            forwarded port.
         user: The name of a person, which the broker's audit log records as unverified.
     """
 
@@ -69,28 +70,41 @@ def read_settings(
 ) -> Settings:
     """Build settings from the arguments, falling back to environment variables.
 
-    Empty variables count as unset. Passing `token` or `token_file` overrides both token variables. Without TLS,
-    the certificate variables are ignored, but passing a certificate as an argument is an error.
+    Empty variables count as unset. Passing `token` or `token_file` overrides both token variables.
+    Without TLS, the certificate variables are ignored, but passing a certificate as an argument is
+    an error.
     """
     env = os.environ if environ is None else environ
     if token is None and token_file is None:
         token, token_file = env.get("ANVILMQ_TOKEN"), env.get("ANVILMQ_TOKEN_FILE")
     address, tls = parse_url(url or env.get("ANVILMQ_URL") or DEFAULT_URL)
 
-    def tls_file(variable: str, description: str, argument: str | os.PathLike[str] | None) -> Path | None:
+    def tls_file(
+        variable: str, description: str, argument: str | os.PathLike[str] | None
+    ) -> Path | None:
         if argument and not tls:
-            raise errors.SettingInvalid(variable, f"{description} requires TLS. Change the URL to anvilmqs://{address}")
+            raise errors.SettingInvalid(
+                variable, f"{description} requires TLS. Change the URL to anvilmqs://{address}"
+            )
         return _existing_file(variable, argument or env.get(variable)) if tls else None
 
     roots = tls_file("ANVILMQ_CA_FILE", "a CA file", ca_file)
-    if tls and roots is None and (grpc_roots := Path(env.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", ""))).is_file():
+    if (
+        tls
+        and roots is None
+        and (grpc_roots := Path(env.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", ""))).is_file()
+    ):
         roots = grpc_roots
     certificate = tls_file("ANVILMQ_CLIENT_CERT_FILE", "a client certificate", client_cert_file)
     key = tls_file("ANVILMQ_CLIENT_KEY_FILE", "a client key", client_key_file)
     if key is not None and certificate is None:
-        raise errors.SettingInvalid("ANVILMQ_CLIENT_CERT_FILE", "must be set when a client key is set")
+        raise errors.SettingInvalid(
+            "ANVILMQ_CLIENT_CERT_FILE", "must be set when a client key is set"
+        )
     if (transport := env.get("ANVILMQ_TRANSPORT") or "auto") not in {"auto", "grpcio", "grpclib"}:
-        raise errors.SettingInvalid("ANVILMQ_TRANSPORT", f"must be auto, grpcio or grpclib, got {transport!r}")
+        raise errors.SettingInvalid(
+            "ANVILMQ_TRANSPORT", f"must be auto, grpcio or grpclib, got {transport!r}"
+        )
     return Settings(
         address=address,
         tls=tls,
@@ -109,14 +123,17 @@ def proxy_variable(host: str) -> str:
     exemptions = os.environ.get("no_grpc_proxy", os.environ.get("no_proxy", ""))  # noqa: SIM112 - gRPC uses lowercase
     if any(f".{host}".endswith(f".{entry.strip(' .')}") for entry in exemptions.split(",")):
         return ""
-    return next((name for name in ("grpc_proxy", "https_proxy", "http_proxy") if os.environ.get(name)), "")
+    return next(
+        (name for name in ("grpc_proxy", "https_proxy", "http_proxy") if os.environ.get(name)), ""
+    )
 
 
 def configure_grpc() -> None:
     """Set defaults for the environment variables that gRPC reads on import.
 
-    Fork support is disabled because it occasionally crashes child processes, even those that do not use gRPC. The gRPC
-    log is disabled because it bypasses `logging`, and the SDK's exceptions already describe TLS failures.
+    Fork support is disabled because it occasionally crashes child processes, even those that do not
+    use gRPC. The gRPC log is disabled because it bypasses `logging`, and the SDK's exceptions
+    already describe TLS failures.
     """
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -126,14 +143,18 @@ def parse_url(url: str, setting: str = "ANVILMQ_URL") -> tuple[str, bool]:
     """Return the address and whether it uses TLS. An error names `setting`."""
     scheme, separator, rest = url.strip().rpartition("://")
     if separator and scheme not in {"anvilmq", "anvilmqs"}:
-        raise errors.SettingInvalid(setting, f"the scheme must be anvilmq:// or anvilmqs://, got {url!r}")
+        raise errors.SettingInvalid(
+            setting, f"the scheme must be anvilmq:// or anvilmqs://, got {url!r}"
+        )
     host, port = _split_port(rest.rstrip("/"))
     if not host or not host.isascii() or set(host) & set("/@?# "):
         raise errors.SettingInvalid(
             setting, f"must be host:port, anvilmq://host:port or anvilmqs://host:port, got {url!r}"
         )
     if "/" in port:
-        raise errors.SettingInvalid(setting, f"must end with the port, because a broker has no databases, got {url!r}")
+        raise errors.SettingInvalid(
+            setting, f"must end with the port, because a broker has no databases, got {url!r}"
+        )
     if not port.isdecimal() or not 0 < int(port) < 2**16:
         raise errors.SettingInvalid(setting, f"the port must be between 1 and 65535, got {url!r}")
     return f"{host}:{port}", scheme == "anvilmqs"

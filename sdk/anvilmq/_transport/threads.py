@@ -1,7 +1,8 @@
 """Thread primitives that keep working after a fork and under gevent.
 
-gevent turns threads into greenlets. An event loop in a greenlet would appear to be running in every other greenlet too,
-and Django would then reject their database queries. The I/O loop therefore always runs in an operating system thread.
+gevent turns threads into greenlets. An event loop in a greenlet would appear to be running in every
+other greenlet too, and Django would then reject their database queries. The I/O loop therefore
+always runs in an operating system thread.
 """
 
 from __future__ import annotations
@@ -102,8 +103,8 @@ class _GreenletFuture(futures.Future[T]):
         from gevent.event import Event
 
         loop, done = get_hub().loop, Event()
-        # Without an active watcher, gevent's event loop would conclude that nothing can wake this greenlet and raise
-        # LoopExit.
+        # Without an active watcher, gevent's event loop would conclude that nothing can wake this
+        # greenlet and raise LoopExit.
         with loop.async_() as watcher:
             watcher.start(lambda: None)
             self.add_done_callback(lambda _: loop.run_callback_threadsafe(done.set))

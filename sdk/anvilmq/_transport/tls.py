@@ -12,7 +12,9 @@ from typing import Final, NamedTuple
 from anvilmq import errors
 from anvilmq._transport.settings import Settings
 
-_CERTIFICATE: Final = re.compile(rb"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[\w\s+/=]+-----END \1-----")
+_CERTIFICATE: Final = re.compile(
+    rb"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[\w\s+/=]+-----END \1-----"
+)
 
 
 class Credentials(NamedTuple):
@@ -28,26 +30,36 @@ def load(settings: Settings) -> Credentials:
     """Read and validate the files. grpcio accepts invalid ones, and then fails to connect without an explanation."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols(["h2"])
-    bundle = _default_roots() if settings.ca_file is None else _read("ANVILMQ_CA_FILE", settings.ca_file)
+    bundle = (
+        _default_roots() if settings.ca_file is None else _read("ANVILMQ_CA_FILE", settings.ca_file)
+    )
     # Bundles can contain duplicates and non-ASCII comments.
     roots = b"\n".join(dict.fromkeys(match[0] for match in _CERTIFICATE.finditer(bundle)))
     try:
         context.load_verify_locations(cadata=roots.decode())
     except (ssl.SSLError, ValueError) as error:
         source = settings.ca_file or "the system trust store"
-        raise errors.SettingInvalid("ANVILMQ_CA_FILE", f"{source} does not contain a PEM certificate") from error
+        raise errors.SettingInvalid(
+            "ANVILMQ_CA_FILE", f"{source} does not contain a PEM certificate"
+        ) from error
     if (cert_file := settings.client_cert_file) is None:
         return Credentials(context, roots)
     key_file = settings.client_key_file or cert_file
-    certificate, key = _read("ANVILMQ_CLIENT_CERT_FILE", cert_file), _read("ANVILMQ_CLIENT_KEY_FILE", key_file)
+    certificate, key = (
+        _read("ANVILMQ_CLIENT_CERT_FILE", cert_file),
+        _read("ANVILMQ_CLIENT_KEY_FILE", key_file),
+    )
     if not _CERTIFICATE.search(certificate):
-        raise errors.SettingInvalid("ANVILMQ_CLIENT_CERT_FILE", f"{cert_file} does not contain a PEM certificate")
+        raise errors.SettingInvalid(
+            "ANVILMQ_CLIENT_CERT_FILE", f"{cert_file} does not contain a PEM certificate"
+        )
     try:
         # The empty password stops OpenSSL from prompting on the terminal.
         context.load_cert_chain(cert_file, key_file, password="")
     except OSError as error:
         raise errors.SettingInvalid(
-            "ANVILMQ_CLIENT_KEY_FILE", f"{key_file} must contain the unencrypted PEM private key for {cert_file}"
+            "ANVILMQ_CLIENT_KEY_FILE",
+            f"{key_file} must contain the unencrypted PEM private key for {cert_file}",
         ) from error
     return Credentials(context, roots, key, certificate)
 

@@ -1,6 +1,7 @@
 """Futures on which async and blocking callers wait, and which the I/O threads resolve in batches.
 
-Waking an event loop costs a system call and contention for the GIL, so each batch wakes each loop once.
+Waking an event loop costs a system call and contention for the GIL, so each batch wakes each loop
+once.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ def resolve(resolutions: Iterable[Resolution]) -> None:
     by_loop: dict[asyncio.AbstractEventLoop | None, list[Resolution]] = {}
     for resolution in resolutions:
         waiter = resolution[0]
-        by_loop.setdefault(waiter.get_loop() if isinstance(waiter, asyncio.Future) else None, []).append(resolution)
+        by_loop.setdefault(
+            waiter.get_loop() if isinstance(waiter, asyncio.Future) else None, []
+        ).append(resolution)
     for loop, batch in by_loop.items():
         if loop is None or loop is threads.running_loop():
             _set_outcomes(batch)

@@ -83,9 +83,16 @@ class Dispatcher:
         self._handlers: Handlers
         self._grace_s = 0.0
 
-    def start(self, session: Session, executor: AttemptExecutor, handlers: Handlers, grace_s: float) -> None:
+    def start(
+        self, session: Session, executor: AttemptExecutor, handlers: Handlers, grace_s: float
+    ) -> None:
         """Open the session. `grace_s` applies if the broker requests a shutdown."""
-        self._session, self._executor, self._handlers, self._grace_s = session, executor, handlers, grace_s
+        self._session, self._executor, self._handlers, self._grace_s = (
+            session,
+            executor,
+            handlers,
+            grace_s,
+        )
         self.watchdog = Watchdog(handlers.post, handlers.stack)
         self.hung = HungHandlers(handlers, self.watchdog, self._max_hung)
         session.start()
@@ -108,7 +115,9 @@ class Dispatcher:
             elif self._shutdown is None:
                 offered[slots].append(self._create_attempt(delivery, definition, slots, now))
             else:
-                self._release(self._create_attempt(delivery, definition, slots, now), SHUTDOWN_REASON)
+                self._release(
+                    self._create_attempt(delivery, definition, slots, now), SHUTDOWN_REASON
+                )
         for slots, attempts in offered.items():
             if attempts and (started := slots.offer(attempts)):
                 self._handlers.start(started)
@@ -124,7 +133,9 @@ class Dispatcher:
         if not attempt.interrupt(cause, text):
             return
         if attempt.failed_by_interrupt:
-            with contextlib.suppress(Exception):  # A broken logging handler must not end the session.
+            with contextlib.suppress(
+                Exception
+            ):  # A broken logging handler must not end the session.
                 logs.log_final_interrupt(attempt)
         if attempt.slots.withdraw(attempt):
             self._end_unstarted(attempt, settlements.interrupted(attempt))
@@ -195,11 +206,20 @@ class Dispatcher:
         for attempt in self.running():
             self.on_interrupt(attempt, Cause.SHUTDOWN, SHUTDOWN_REASON)
         await self._wait_idle(end_at)
-        # Release the jobs of handlers that ignored cancellation. Their eventual results are discarded.
+        # Release the jobs of handlers that ignored cancellation. Their eventual results are
+        # discarded.
         for attempt in self.running():
-            self._session.end(attempt, settlements.release(attempt, "the worker shut down before the handler finished"))
+            self._session.end(
+                attempt,
+                settlements.release(attempt, "the worker shut down before the handler finished"),
+            )
         self._session.schedule_flush()
-        while self.awaits_broker and self._session.unsettled and not self._forced and self._clock.monotonic() < end_at:
+        while (
+            self.awaits_broker
+            and self._session.unsettled
+            and not self._forced
+            and self._clock.monotonic() < end_at
+        ):
             await self._clock.sleep(0.02)
         await self._wait_acknowledged()
         await self._session.close()
@@ -228,13 +248,26 @@ class Dispatcher:
         await asyncio.wait([waiting])
         timer.cancel()
 
-    def _create_attempt(self, delivery: wire.Delivery, definition: RunnableJob, slots: Slots, now: float) -> Attempt:
+    def _create_attempt(
+        self, delivery: wire.Delivery, definition: RunnableJob, slots: Slots, now: float
+    ) -> Attempt:
         timeout_ms = delivery.attempt_timeout_ms
         deadline_ms = self._clock.now_ms() + timeout_ms if timeout_ms else 0
         session = self._session
         # Positional arguments are twice as fast as keywords here.
-        attempt = Attempt(delivery, definition, slots, session, delivery.job_id, delivery.lease_token, now, deadline_ms)
-        session.leases.add(attempt.job_id, attempt.token, delivery.lease_ms, timeout_ms, attempt, now)
+        attempt = Attempt(
+            delivery,
+            definition,
+            slots,
+            session,
+            delivery.job_id,
+            delivery.lease_token,
+            now,
+            deadline_ms,
+        )
+        session.leases.add(
+            attempt.job_id, attempt.token, delivery.lease_ms, timeout_ms, attempt, now
+        )
         return attempt
 
     def _release(self, attempt: Attempt, reason: str) -> None:
@@ -246,14 +279,21 @@ class Dispatcher:
 
     def _release_unknown(self, delivery: wire.Delivery, now: float) -> None:
         """Release a job that has no handler, logging once per job name."""
-        slots = next(iter(self._pools.values()))  # Any pool will do, because the job never takes a slot.
+        slots = next(
+            iter(self._pools.values())
+        )  # Any pool will do, because the job never takes a slot.
         attempt = self._create_attempt(delivery, cast("RunnableJob", None), slots, now)
         reason = "the worker has no handler for this job"
-        self._end_unstarted(attempt, settlements.release(attempt, reason, delay_ms=UNKNOWN_DELAY_MS, no_handler=True))
+        self._end_unstarted(
+            attempt,
+            settlements.release(attempt, reason, delay_ms=UNKNOWN_DELAY_MS, no_handler=True),
+        )
         name = (delivery.queue, delivery.name)
         if name not in self._unknown:
             self._unknown.add(name)
-            _log.warning("job_not_known: no handler for %s/%s, returning the job to the queue", *name)
+            _log.warning(
+                "job_not_known: no handler for %s/%s, returning the job to the queue", *name
+            )
 
     def _check(self) -> None:
         """Check for hung handlers, prefetched jobs that have waited too long, and `max_jobs` or `max_memory`.
@@ -264,7 +304,8 @@ class Dispatcher:
         now = self._clock.monotonic()
         self.hung.check(now)
         self._recycle_if_due()
-        # A handler that blocks the loop must not delay the outcomes of jobs that have already finished.
+        # A handler that blocks the loop must not delay the outcomes of jobs that have already
+        # finished.
         self._session.schedule_flush()
         if not self.running() and not self._is_recycling:
             return
@@ -278,11 +319,13 @@ class Dispatcher:
 
     def _recycle_if_due(self) -> None:
         if not self._is_recycling and (reason := self._recycling.reason()):
-            _log.info("worker_recycling: %s. It will exit when its running jobs have finished.", reason)
+            _log.info(
+                "worker_recycling: %s. It will exit when its running jobs have finished.", reason
+            )
             self._is_recycling = True
             self._session.drain()
-        # Start the grace period only once the worker is idle, so that reaching `max_jobs` or `max_memory` never
-        # interrupts a long job.
+        # Start the grace period only once the worker is idle, so that reaching `max_jobs` or
+        # `max_memory` never interrupts a long job.
         if self._is_recycling and not len(self._session.leases):
             self.shut_down(self._grace_s)
 

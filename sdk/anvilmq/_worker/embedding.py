@@ -41,7 +41,9 @@ async def replace_payload(job: Job, payload: object) -> None:
     """Replace a JSON payload, on the worker's stream if possible. This waits out an outage for as long as the job runs."""
     attempt, data = _attempt(job), msgspec.json.encode(payload)
     if "streamed_payloads" in attempt.reports.features and len(data) <= _MAX_STREAMED_BYTES:
-        step = StepResult(job_id=job.id, lease_token=attempt.token, value=data, replaces_payload=True)
+        step = StepResult(
+            job_id=job.id, lease_token=attempt.token, value=data, replaces_payload=True
+        )
         await attempt.reports.save_step(attempt, step)
         return None
     while True:
@@ -56,7 +58,10 @@ async def replace_payload(job: Job, payload: object) -> None:
 def resize(runtime: WorkerRuntime, queues: Sequence[str], concurrency: int) -> None:
     """Change the worker's only pool. Without queues, it is paused. Call this on the I/O loop."""
     (slots,) = runtime.pools
-    if set(queues) != set(() if slots.is_paused else slots.queues) and not runtime.dispatcher.is_shutting_down:
+    if (
+        set(queues) != set(() if slots.is_paused else slots.queues)
+        and not runtime.dispatcher.is_shutting_down
+    ):
         slots.queues, slots.is_paused = tuple(queues) or slots.queues, not queues
         runtime.session.reopen()
     slots.slots = concurrency

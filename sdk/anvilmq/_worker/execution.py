@@ -39,8 +39,8 @@ class Observer(Protocol):
     def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
         """Handle a finished attempt.
 
-        This runs in the handler's thread. Exceptions are logged. `run_s` is the handler's run time in seconds, or None if
-        it never started.
+        This runs in the handler's thread. Exceptions are logged. `run_s` is the handler's run time
+        in seconds, or None if it never started.
         """
 
 
@@ -77,14 +77,19 @@ class AttemptExecutor:
             if self._middleware:
                 ending = await self._call_with_middleware(attempt, job)
             else:
-                ending = self._returned(attempt, await attempt.definition.fn(job, self._decode(attempt, job)))
+                ending = self._returned(
+                    attempt, await attempt.definition.fn(job, self._decode(attempt, job))
+                )
         except BaseException as error:
             if type(error) is GeneratorExit and _is_being_destroyed(attempt):
                 raise  # The event loop is gone, so no settlement can be sent.
             ending = from_exception(attempt, error)
         if attempt.replay is not None and FORKS.depth == self._fork_depth:
             ending = await drive(conclude(attempt, attempt.replay, ending))
-        if ending is not DONE and (failure := self._failure_to_announce(attempt, ending)) is not None:
+        if (
+            ending is not DONE
+            and (failure := self._failure_to_announce(attempt, ending)) is not None
+        ):
             await failure_callbacks.call(attempt, failure)
         return self._end(attempt, ending)
 
@@ -97,22 +102,30 @@ class AttemptExecutor:
             if self._middleware:
                 ending = self._call_with_middleware_sync(attempt, job)
             else:
-                ending = self._returned(attempt, self._awaited(attempt, self.call_sync(attempt, job)))
+                ending = self._returned(
+                    attempt, self._awaited(attempt, self.call_sync(attempt, job))
+                )
         except BaseException as error:  # noqa: BLE001 - every handler exception is an outcome
             ending = from_exception(attempt, error)
         if attempt.replay is not None and FORKS.depth == self._fork_depth:
             ending = drive_sync(conclude(attempt, attempt.replay, ending))
-        if ending is not DONE and (failure := self._failure_to_announce(attempt, ending)) is not None:
+        if (
+            ending is not DONE
+            and (failure := self._failure_to_announce(attempt, ending)) is not None
+        ):
             failure_callbacks.call_sync(attempt, failure, self._run_task)
         return self._end(attempt, ending)
 
-    def run_isolated(self, attempt: Attempt, run: RunElsewhere, flush: Callable[[], None]) -> Attempt | None:
+    def run_isolated(
+        self, attempt: Attempt, run: RunElsewhere, flush: Callable[[], None]
+    ) -> Attempt | None:
         """Run a handler in a child process and return the attempt that takes over its slot, if any."""
         if self._begin(attempt) is None:
             return self._end(attempt, interrupted(attempt))
 
         def report(ending: AttemptResult) -> None:
-            # The child has already announced a handler's own exception, which does not reach this process.
+            # The child has already announced a handler's own exception, which does not reach this
+            # process.
             if (failure := self._failure_to_announce(attempt, ending)) is not None:
                 failure_callbacks.call_sync(attempt, failure, self._run_task)
             self._report(attempt, ending, self._monotonic() - attempt.started_at)
@@ -138,7 +151,9 @@ class AttemptExecutor:
             for middleware in self._middleware:
                 await stack.enter_async_context(middleware.attempt_async(job))
             stack.callback(_raise_failed_try, attempt)
-            ending = self._returned(attempt, await attempt.definition.fn(job, self._decode(attempt, job)))
+            ending = self._returned(
+                attempt, await attempt.definition.fn(job, self._decode(attempt, job))
+            )
         return ending  # noqa: RET504
 
     def _call_with_middleware_sync(self, attempt: Attempt, job: Job) -> AttemptResult:
@@ -174,7 +189,11 @@ class AttemptExecutor:
     def _decode(self, attempt: Attempt, job: Job) -> object:
         delivery = attempt.delivery
         # A job's history applies even if the current code makes no durable call.
-        if delivery.starts > 1 and delivery.checkpoints and (run := job._run).replay.history.has_progress:  # noqa: SLF001
+        if (
+            delivery.starts > 1
+            and delivery.checkpoints
+            and (run := job._run).replay.history.has_progress  # noqa: SLF001
+        ):
             return run.decode_again(
                 "the payload", delivery.data, delivery.content_type, attempt.definition.payload_type
             )
@@ -191,7 +210,8 @@ class AttemptExecutor:
         if (cause := attempt.cause) is not None and cause.lease_is_dead:
             return AttemptResult(None)
         if attempt.replay is not None and attempt.replay.suspended:
-            # The handler caught the exception, for example with `gather(..., return_exceptions=True)`.
+            # The handler caught the exception, for example with
+            # `gather(..., return_exceptions=True)`.
             raise Suspended
         if value is None and not attempt.definition.result_encoder.strict:
             return DONE
@@ -210,8 +230,13 @@ class AttemptExecutor:
                 )
         except (errors.PayloadInvalid, errors.PayloadTooLarge) as error:
             if attempt.definition.options.get("retain_completed") in ("0", timedelta(0)):
-                # The job is deleted as it completes, so its finished work must not be repeated because of the result.
-                _log.warning("result_discarded: %s: %s. Set ignore_result=True.", attempt.definition.name, error)
+                # The job is deleted as it completes, so its finished work must not be repeated
+                # because of the result.
+                _log.warning(
+                    "result_discarded: %s: %s. Set ignore_result=True.",
+                    attempt.definition.name,
+                    error,
+                )
                 return DONE
             if isinstance(error, errors.PayloadInvalid):
                 error.args = (f"in the handler's result, {error.message}",)
@@ -230,7 +255,8 @@ class AttemptExecutor:
         if FORKS.depth != self._fork_depth:
             _exit_forked_process(ending.error)
         run_s = self._monotonic() - attempt.started_at if attempt.started_at else None
-        # Free the slot first, so that the message that reports this outcome also requests the next job.
+        # Free the slot first, so that the message that reports this outcome also requests the next
+        # job.
         successor = attempt.slots.free(attempt, run_s)
         self._report(attempt, ending, run_s)
         return successor
@@ -248,11 +274,17 @@ class AttemptExecutor:
 
 def _raise_failed_try(attempt: Attempt) -> None:
     """Show middleware a run that suspends for a step's backoff as a failed attempt."""
-    if (replay := attempt.replay) is not None and replay.suspended and replay.failed_try is not None:
+    if (
+        (replay := attempt.replay) is not None
+        and replay.suspended
+        and replay.failed_try is not None
+    ):
         raise replay.failed_try
 
 
-async def _await(attempt: Attempt, awaitable: Awaitable[object], outcome: futures.Future[object]) -> None:
+async def _await(
+    attempt: Attempt, awaitable: Awaitable[object], outcome: futures.Future[object]
+) -> None:
     attempt.task = asyncio.current_task()
     if attempt.cause is not None:  # The interrupt arrived before there was a task to cancel.
         attempt.cancel_task()
@@ -264,7 +296,10 @@ async def _await(attempt: Attempt, awaitable: Awaitable[object], outcome: future
 
 def _is_being_destroyed(attempt: Attempt) -> bool:
     """Return whether the attempt's coroutine is being closed from outside its task."""
-    return attempt.task is not None and asyncio.current_task(attempt.task.get_loop()) is not attempt.task
+    return (
+        attempt.task is not None
+        and asyncio.current_task(attempt.task.get_loop()) is not attempt.task
+    )
 
 
 def _exit_forked_process(error: BaseException | None) -> NoReturn:

@@ -22,9 +22,15 @@ def final_error(attempt: Attempt, ending: AttemptResult) -> BaseException | None
     """Return the error with which the job has failed permanently, or None if it has not."""
     if attempt.failed_by_interrupt:
         is_timeout = attempt.cause is Cause.ATTEMPT_TIMEOUT
-        return (TimeoutError if is_timeout else errors.Aborted)(attempt.cause_text or str(attempt.cause))
+        return (TimeoutError if is_timeout else errors.Aborted)(
+            attempt.cause_text or str(attempt.cause)
+        )
     failed = ending.settlement is not None and ending.settlement.outcome == wire.SETTLE_OUTCOME_FAIL
-    return ending.error if failed and ending.is_final and attempt.cause is not Cause.CANCEL_REQUESTED else None
+    return (
+        ending.error
+        if failed and ending.is_final and attempt.cause is not Cause.CANCEL_REQUESTED
+        else None
+    )
 
 
 async def call(attempt: Attempt, error: BaseException) -> None:
@@ -36,7 +42,9 @@ async def call(attempt: Attempt, error: BaseException) -> None:
         _log_failure(attempt)
 
 
-def call_sync(attempt: Attempt, error: BaseException, run_task: Callable[[Coroutine[Any, Any, None]], object]) -> None:
+def call_sync(
+    attempt: Attempt, error: BaseException, run_task: Callable[[Coroutine[Any, Any, None]], object]
+) -> None:
     """Call the callback on this thread. `run_task` runs an async one on the loop for async handlers."""
     finished: futures.Future[None] = futures.Future()
 
@@ -59,11 +67,17 @@ def _start(attempt: Attempt, error: BaseException) -> object:
     definition, delivery = attempt.definition, attempt.delivery
     assert definition.on_final_failure is not None
     try:
-        args = _codec.decode(delivery.data, delivery.content_type, definition.payload_type, definition.app.codec)
+        args = _codec.decode(
+            delivery.data, delivery.content_type, definition.payload_type, definition.app.codec
+        )
     except errors.PayloadInvalid:
         args = None
     return definition.on_final_failure(Job(attempt), args, error)
 
 
 def _log_failure(attempt: Attempt) -> None:
-    _log.exception("failure_callback_failed: %s", logs.attempt_name(attempt), extra=logs.attempt_fields(attempt))
+    _log.exception(
+        "failure_callback_failed: %s",
+        logs.attempt_name(attempt),
+        extra=logs.attempt_fields(attempt),
+    )

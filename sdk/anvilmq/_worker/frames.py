@@ -1,11 +1,13 @@
 """Buffers a worker's outgoing data and packs it into gRPC stream messages, called frames.
 
-A settlement (the outcome of an attempt) is kept until the broker acknowledges it, and is resent after a reconnect.
+A settlement (the outcome of an attempt) is kept until the broker acknowledges it, and is resent
+after a reconnect.
 
-The broker processes the settlements in a frame first, which invalidates their lease tokens. A job's last progress
-update and log lines are therefore sent in an earlier frame.
+The broker processes the settlements in a frame first, which invalidates their lease tokens. A job's
+last progress update and log lines are therefore sent in an earlier frame.
 
-The broker delays reports that exceed ten frames per second for one job, so reports are batched to stay below that rate.
+The broker delays reports that exceed ten frames per second for one job, so reports are batched to
+stay below that rate.
 """
 
 from __future__ import annotations
@@ -128,7 +130,9 @@ class FrameBuffer:
     ) -> Iterator[tuple[wire.WorkRequest, Renewing]]:
         """Yield the frames that are ready to send, each with the renewal that it contains."""
         if renew:
-            self._renewals.extend(renew[first : first + MAX_ITEMS] for first in range(0, len(renew), MAX_ITEMS))
+            self._renewals.extend(
+                renew[first : first + MAX_ITEMS] for first in range(0, len(renew), MAX_ITEMS)
+            )
         unsent_credits = credits
         while unsent_credits or self._final_reports or self._has_pending(now):
             # Check before every frame, because a job can end while the previous one is being sent.
@@ -165,7 +169,9 @@ class FrameBuffer:
     @property
     def unsettled(self) -> int:
         """The number of unacknowledged settlements, including unsent ones."""
-        return len(self._settlements) + sum(len(pending) for _, pending in self._unacknowledged.values())
+        return len(self._settlements) + sum(
+            len(pending) for _, pending in self._unacknowledged.values()
+        )
 
     def disconnected(self) -> None:
         """Requeue unacknowledged settlements in their original order, and discard renewals and pings."""
@@ -185,9 +191,17 @@ class FrameBuffer:
         return report
 
     def _has_pending(self, now: float) -> bool:
-        if self._settlements or self.steps.unsent or self._renewals or self._drain or self._ping_at_ms:
+        if (
+            self._settlements
+            or self.steps.unsent
+            or self._renewals
+            or self._drain
+            or self._ping_at_ms
+        ):
             return True
-        return bool(self._unreported) and any(report.next_at <= now for report in self._unreported.values())
+        return bool(self._unreported) and any(
+            report.next_at <= now for report in self._unreported.values()
+        )
 
     def _put_settlements(self, frame: wire.WorkRequest, now: float, free_bytes: int) -> int:
         """Move settlements into the frame and return the remaining bytes. The first is included regardless of size."""
@@ -220,7 +234,9 @@ class FrameBuffer:
         leases = self._renewals.popleft()
         self._seq += 1
         frame.renew.seq = self._seq
-        frame.renew.leases.extend(types.Lease(job_id=lease.job_id, lease_token=lease.token) for lease in leases)
+        frame.renew.leases.extend(
+            types.Lease(job_id=lease.job_id, lease_token=lease.token) for lease in leases
+        )
         return self._seq, leases
 
     def _put_reports(self, frame: wire.WorkRequest, now: float, free_bytes: int) -> None:
@@ -252,10 +268,15 @@ def _put_report(frame: wire.WorkRequest, report: _Report) -> None:
     """Move a job's buffered progress and log lines into the outgoing message."""
     if report.progress_json is not None or report.blocked is not None:
         frame.progress.add(
-            job_id=report.job_id, lease_token=report.token, progress_json=report.progress_json, blocked=report.blocked
+            job_id=report.job_id,
+            lease_token=report.token,
+            progress_json=report.progress_json,
+            blocked=report.blocked,
         )
     lines = list(report.lines)
     for first in range(0, len(lines), MAX_LINES):
-        frame.logs.add(job_id=report.job_id, lease_token=report.token, lines=lines[first : first + MAX_LINES])
+        frame.logs.add(
+            job_id=report.job_id, lease_token=report.token, lines=lines[first : first + MAX_LINES]
+        )
     report.progress_json, report.blocked, report.lines_bytes = None, None, 0
     report.lines.clear()

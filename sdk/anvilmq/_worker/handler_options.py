@@ -23,21 +23,32 @@ MAX_ATTEMPTS: Final = 1_000
 MAX_TIMEOUT_MS: Final = 100 * 365 * 86_400_000
 
 
-def declare_limits(definitions: Iterable[JobDef[Any, Any]], queues: Sequence[str]) -> list[wire.HandlerLimits]:
+def declare_limits(
+    definitions: Iterable[JobDef[Any, Any]], queues: Sequence[str]
+) -> list[wire.HandlerLimits]:
     """Return each handler's `max_attempts` and `attempt_timeout` for the broker to enforce.
 
-    Values beyond the broker's limits are omitted with a warning, because it would reject the worker's connection.
+    Values beyond the broker's limits are omitted with a warning, because it would reject the
+    worker's connection.
     """
     declared: list[wire.HandlerLimits] = []
     for job in definitions:
-        limits = {name: job.options[name] for name in options.HANDLER_LIMITS if job.options.get(name) is not None}
+        limits = {
+            name: job.options[name]
+            for name in options.HANDLER_LIMITS
+            if job.options.get(name) is not None
+        }
         if not limits or job.queue not in queues:
             continue
         policy = _to_spec(limits).policy
         if len(declared) == MAX_HANDLERS:
             _warn(job, limits, f"A pool can declare limits for at most {MAX_HANDLERS} handlers.")
         elif policy.max_attempts > MAX_ATTEMPTS or policy.attempt_timeout_ms > MAX_TIMEOUT_MS:
-            _warn(job, limits, f"Use at most {MAX_ATTEMPTS} attempts and a timeout of at most 100 years.")
+            _warn(
+                job,
+                limits,
+                f"Use at most {MAX_ATTEMPTS} attempts and a timeout of at most 100 years.",
+            )
         else:
             fields = {field.name: value for field, value in policy.ListFields()}
             declared.append(wire.HandlerLimits(queue=job.queue, name=job.name, **fields))
@@ -54,7 +65,9 @@ class OptionCheck:
 
     def inspect(self, deliveries: Sequence[wire.Delivery]) -> None:
         for delivery in deliveries:
-            if delivery.scheduler and (definition := self.unchecked.pop((delivery.queue, delivery.name), None)):
+            if delivery.scheduler and (
+                definition := self.unchecked.pop((delivery.queue, delivery.name), None)
+            ):
                 self._tasks.append(asyncio.create_task(self._compare(definition, delivery)))
 
     def stop(self) -> None:
@@ -62,24 +75,35 @@ class OptionCheck:
             task.cancel()
 
     async def _compare(self, definition: JobDef[Any, Any], delivery: wire.Delivery) -> None:
-        actual = types.JobSpec(priority=delivery.priority, headers=delivery.headers, labels=delivery.labels)
+        actual = types.JobSpec(
+            priority=delivery.priority, headers=delivery.headers, labels=delivery.labels
+        )
         remedy = f"Set these options in the job template of scheduler {delivery.scheduler!r}"
         try:
-            job = (await self._client.call(jobs.GetJobResponse, jobs.GetJobRequest(job_id=delivery.job_id))).job
+            job = (
+                await self._client.call(
+                    jobs.GetJobResponse, jobs.GetJobRequest(job_id=delivery.job_id)
+                )
+            ).job
         except errors.AnvilError:
-            # The token may lack the read scope, or the job may be gone. Compare only the options sent with the job.
+            # The token may lack the read scope, or the job may be gone. Compare only the options
+            # sent with the job.
             remedy += ", unless it already has them"
             for name in ("max_attempts", "attempt_timeout_ms", "lease_ms"):
                 setattr(actual.policy, name, getattr(delivery, name))
         else:
             actual.policy.CopyFrom(job.policy)
             if job.expires_at_ms:
-                actual.MergeFrom(_to_spec({"expires_after": definition.options.get("expires_after")}))
+                actual.MergeFrom(
+                    _to_spec({"expires_after": definition.options.get("expires_after")})
+                )
         missing = [
             name
             for name, value in definition.options.items()
             # The idempotency mode is irrelevant to a job without a key.
-            if name != "idempotency_mode" and value is not None and not _contains(actual, _to_spec({name: value}))
+            if name != "idempotency_mode"
+            and value is not None
+            and not _contains(actual, _to_spec({name: value}))
         ]
         if missing:
             _warn(definition, missing, f"{remedy}.")
@@ -99,4 +123,6 @@ def _contains(whole: Message, part: Message) -> bool:
 
 
 def _warn(job: JobDef[Any, Any], names: Iterable[str], remedy: str) -> None:
-    _log.warning("handler_options_not_applied: %s/%s: %s. %s", job.queue, job.name, ", ".join(names), remedy)
+    _log.warning(
+        "handler_options_not_applied: %s/%s: %s. %s", job.queue, job.name, ", ".join(names), remedy
+    )

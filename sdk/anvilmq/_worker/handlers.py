@@ -1,8 +1,9 @@
 """Runs async handlers on an event loop and sync handlers in threads.
 
-Creating a task costs more than running a short handler. One task therefore runs a batch of attempts in sequence, each
-in its own `contextvars` context. The first handler that suspends keeps that task, and the remaining attempts get their
-own. A handler that suspended on its previous run gets its own task from the start.
+Creating a task costs more than running a short handler. One task therefore runs a batch of attempts
+in sequence, each in its own `contextvars` context. The first handler that suspends keeps that task,
+and the remaining attempts get their own. A handler that suspended on its previous run gets its own
+task from the start.
 """
 
 from __future__ import annotations
@@ -29,12 +30,15 @@ from anvilmq._worker.isolation.routing import IsolatedJob
 class Handlers:
     """Starts and interrupts attempts from any thread. Create it on the loop that runs async handlers.
 
-    `notify_finished` is called once for all attempts that finish in the same loop iteration. Waking the I/O thread for
-    each one would cause constant contention for the GIL.
+    `notify_finished` is called once for all attempts that finish in the same loop iteration. Waking
+    the I/O thread for each one would cause constant contention for the GIL.
     """
 
     def __init__(
-        self, executor: AttemptExecutor, notify_finished: Callable[[], None], run_isolated: RunElsewhere | None = None
+        self,
+        executor: AttemptExecutor,
+        notify_finished: Callable[[], None],
+        run_isolated: RunElsewhere | None = None,
     ) -> None:
         self._run_isolated = run_isolated
         self.loop = asyncio.get_running_loop()
@@ -91,7 +95,9 @@ class Handlers:
 
     def _start(self, attempts: Sequence[Attempt]) -> None:
         suspending = self._suspending
-        if suspending and (separate := [attempt for attempt in attempts if attempt.definition in suspending]):
+        if suspending and (
+            separate := [attempt for attempt in attempts if attempt.definition in suspending]
+        ):
             self._start_separately(separate)
             attempts = [attempt for attempt in attempts if attempt.definition not in suspending]
         if attempts:
@@ -132,7 +138,8 @@ class Handlers:
                     if not shared_task:
                         self._suspending.discard(attempt.definition)
                     if task.cancelling():
-                        # The handler cancelled the shared task, so move the remaining attempts to new tasks.
+                        # The handler cancelled the shared task, so move the remaining attempts to
+                        # new tasks.
                         break
                     continue
                 self._suspending.add(attempt.definition)
@@ -168,7 +175,9 @@ class Handlers:
         """Run a sync handler and return the next attempt for this thread, if any."""
         attempt.thread_id, context = threading.get_ident(), self._context.copy()
         if self._run_isolated is not None and isinstance(attempt.definition, IsolatedJob):
-            successor = context.run(self._executor.run_isolated, attempt, self._run_isolated, self._notify_finished)
+            successor = context.run(
+                self._executor.run_isolated, attempt, self._run_isolated, self._notify_finished
+            )
         else:
             successor = context.run(self._executor.run_sync, attempt)
         self._notify_finished()
@@ -218,7 +227,9 @@ class Threads:
             self._busy += 1
             if self._busy > self._threads:
                 self._threads += 1
-                threading.Thread(target=self._serve, name=f"anvilmq-handler-{self._threads}", daemon=True).start()
+                threading.Thread(
+                    target=self._serve, name=f"anvilmq-handler-{self._threads}", daemon=True
+                ).start()
         self._queue.put(attempt)
 
     def stop(self) -> None:

@@ -16,7 +16,9 @@ from typing import Any, Final
 _log = logging.getLogger("anvilmq.worker")
 
 Hook = Callable[[], object]
-StartupHook = Callable[..., object] | AbstractContextManager[object] | AbstractAsyncContextManager[object]
+StartupHook = (
+    Callable[..., object] | AbstractContextManager[object] | AbstractAsyncContextManager[object]
+)
 
 _MANAGERS: Final = (AbstractContextManager, AbstractAsyncContextManager)
 _DECORATED: Final = (contextlib.ContextDecorator, contextlib.AsyncContextDecorator)
@@ -27,7 +29,8 @@ class Lifespan:
     """Runs each hook once, however often `start` and `stop` are called.
 
     Attributes:
-        error: Set if a lifespan has ended before `stop`, as one does when a task in its task group fails.
+        error: Set if a lifespan has ended before `stop`, as one does when a task in its task group
+            fails.
         on_error: Called as soon as that lifespan begins to close its resources.
     """
 
@@ -76,10 +79,14 @@ def is_lifespan(hook: Any) -> bool:
     if isinstance(hook, functools.partial):
         return is_lifespan(hook.func)
     functions = (hook, inspect.unwrap(hook), type(hook).__call__)
-    return any(map(inspect.isgeneratorfunction, functions)) or any(map(inspect.isasyncgenfunction, functions))
+    return any(map(inspect.isgeneratorfunction, functions)) or any(
+        map(inspect.isasyncgenfunction, functions)
+    )
 
 
-def warn_if_never_run(hook: object, option: str, *, allow_lifespan: bool = False, stacklevel: int = 3) -> None:
+def warn_if_never_run(
+    hook: object, option: str, *, allow_lifespan: bool = False, stacklevel: int = 3
+) -> None:
     """Warn about a hook whose body does not run when it is called."""
     if is_lifespan(hook) and not allow_lifespan:
         problem = "is a generator or a context manager. Pass a plain function, or use on_startup for a lifespan"
@@ -88,7 +95,11 @@ def warn_if_never_run(hook: object, option: str, *, allow_lifespan: bool = False
     else:
         return
     name = getattr(hook, "__qualname__", repr(hook))
-    warnings.warn(f"{option}: {name} will never run, because it {problem}.", RuntimeWarning, stacklevel=stacklevel)
+    warnings.warn(
+        f"{option}: {name} will never run, because it {problem}.",
+        RuntimeWarning,
+        stacklevel=stacklevel,
+    )
 
 
 async def _start(hook: Any) -> Any:
@@ -99,9 +110,16 @@ async def _start(hook: Any) -> Any:
     if inspect.isgenerator(result):
         return contextlib.contextmanager(lambda: result)()
     if not callable(hook) and not isinstance(hook, _MANAGERS):
-        raise TypeError(f"on_startup needs a function, a generator or a context manager, got {hook!r}")
-    # A plain hook can return a connection that happens to be a context manager, and that it has already opened.
-    return result if isinstance(result, _MANAGERS) and (is_lifespan(hook) or isinstance(result, _DECORATED)) else None
+        raise TypeError(
+            f"on_startup needs a function, a generator or a context manager, got {hook!r}"
+        )
+    # A plain hook can return a connection that happens to be a context manager, and that it has
+    # already opened.
+    return (
+        result
+        if isinstance(result, _MANAGERS) and (is_lifespan(hook) or isinstance(result, _DECORATED))
+        else None
+    )
 
 
 async def _enter(manager: Any, on_early_end: Callable[[RuntimeError], None]) -> Hook:
@@ -112,7 +130,8 @@ async def _enter(manager: Any, on_early_end: Callable[[RuntimeError], None]) -> 
         return functools.partial(context.run, manager.__exit__, None, None, None)
     entered, leaving = asyncio.get_running_loop().create_future(), asyncio.Event()
 
-    # A worker starts and stops in different tasks, but a task group must be left by the task that entered it.
+    # A worker starts and stops in different tasks, but a task group must be left by the task that
+    # entered it.
     async def hold() -> None:
         early_end = None
         try:
@@ -122,7 +141,9 @@ async def _enter(manager: Any, on_early_end: Callable[[RuntimeError], None]) -> 
                     await leaving.wait()
                 except asyncio.CancelledError:
                     # Closing can take long, and the worker must take no jobs in the meantime.
-                    on_early_end(early_end := RuntimeError("a lifespan ended while its worker was running"))
+                    on_early_end(
+                        early_end := RuntimeError("a lifespan ended while its worker was running")
+                    )
                     raise
         except Exception as error:
             if not entered.done():
@@ -133,7 +154,11 @@ async def _enter(manager: Any, on_early_end: Callable[[RuntimeError], None]) -> 
                 early_end.__cause__ = error
         finally:
             if early_end is not None:
-                _log.error("lifespan_ended: %s, so this process will exit", early_end, exc_info=early_end.__cause__)
+                _log.error(
+                    "lifespan_ended: %s, so this process will exit",
+                    early_end,
+                    exc_info=early_end.__cause__,
+                )
 
     async def leave() -> None:
         leaving.set()
@@ -148,7 +173,9 @@ async def _enter(manager: Any, on_early_end: Callable[[RuntimeError], None]) -> 
     if not entered.done():
         task.result()
     for variable, value in context.items():
-        variable.set(value)  # Handlers see the context variables that a lifespan sets, as with any async hook.
+        variable.set(
+            value
+        )  # Handlers see the context variables that a lifespan sets, as with any async hook.
     return leave
 
 

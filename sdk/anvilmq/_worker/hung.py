@@ -19,8 +19,8 @@ HUNG_AFTER_S: Final = 5.0
 class HungHandlers:
     """Tracks hung handlers and frees their concurrency slots.
 
-    It runs on the I/O loop. Each hung handler leaks a thread or task, so at most `limit` have their slots freed at a
-    time.
+    It runs on the I/O loop. Each hung handler leaks a thread or task, so at most `limit` have their
+    slots freed at a time.
     """
 
     def __init__(self, handlers: Handlers, watchdog: Watchdog, limit: int) -> None:
@@ -49,15 +49,20 @@ class HungHandlers:
         self._hung = [attempt for attempt in self._hung if not attempt.finished]
         self._replaced.intersection_update(self._hung)
         for attempt in [
-            attempt for attempt, deadline in self._deadlines.items() if attempt.finished or deadline <= now
+            attempt
+            for attempt, deadline in self._deadlines.items()
+            if attempt.finished or deadline <= now
         ]:
             del self._deadlines[attempt]
             if not attempt.finished:
                 self._hung.append(attempt)
                 self._report(attempt)
         for attempt in self._hung[: self._limit]:
-            # Do not free the slot while the event loop is blocked, because the next job could not run either.
-            if attempt not in self._replaced and not (attempt.definition.is_async and self._watchdog.is_blocked):
+            # Do not free the slot while the event loop is blocked, because the next job could not
+            # run either.
+            if attempt not in self._replaced and not (
+                attempt.definition.is_async and self._watchdog.is_blocked
+            ):
                 self._replaced.add(attempt)
                 if successor := attempt.slots.free(attempt, None):
                     self._handlers.start([successor])

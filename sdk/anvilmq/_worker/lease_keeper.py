@@ -1,8 +1,9 @@
 """Renews leases from a separate process, for a worker whose tasks can hold the GIL for longer than a lease.
 
-The worker writes one line to that process, the keeper, for each lease that it must keep, and another when that lease has
-ended. The keeper waits for a third of the lease before it first renews, so short jobs cause no calls.
-contrib/celery/DESIGN.md describes how the two processes work together.
+The worker writes one line to that process, the keeper, for each lease that it must keep, and
+another when that lease has ended. The keeper waits for a third of the lease before it first renews,
+so short jobs cause no calls. contrib/celery/DESIGN.md describes how the two processes work
+together.
 """
 
 from __future__ import annotations
@@ -37,19 +38,22 @@ _TICK_S: Final = 0.25
 _PAUSE_S: Final = 1.0
 """A longer gap between two ticks means that the worker was frozen, or that a task held the GIL.
 
-This is the shortest lease that the broker allows, so no lease can expire unnoticed during a shorter gap.
+This is the shortest lease that the broker allows, so no lease can expire unnoticed during a shorter
+gap.
 """
 _DOUBT_S: Final = 30.0
 """How long after such a pause the worker doubts the leases of its jobs.
 
-Deliveries wait in the socket's buffer during the pause. They look new when the worker reads them, although their leases
-may have expired. Reading and starting them takes time, so the doubt lasts much longer than the next tick.
+Deliveries wait in the socket's buffer during the pause. They look new when the worker reads them,
+although their leases may have expired. Reading and starting them takes time, so the doubt lasts
+much longer than the next tick.
 """
 _START_S: Final = 60.0
 _MAX_RENEWALS: Final = 1_000
 _PING: Final = "ping"
 _STOP: Final = "stop"
-# The first process exits at once, so that a task which waits for all of its children does not wait for the keeper.
+# The first process exits at once, so that a task which waits for all of its children does not wait
+# for the keeper.
 _BOOTSTRAP: Final = f"""
 import json, os, sys
 if hasattr(os, "fork") and os.fork():
@@ -70,8 +74,8 @@ class LeaseKeeper:
         self._informed: subprocess.Popen[bytes] | None = None
         """The process that has been sent every lease in `_kept`, or None after a failed write.
 
-        If it differs from `_process`, the next tick sends all of the leases again. Comparing the two needs no lock,
-        although another thread replaces `_process`.
+        If it differs from `_process`, the next tick sends all of the leases again. Comparing the
+        two needs no lock, although another thread replaces `_process`.
         """
         self._ticked_at = math.inf
         self._paused_at = -math.inf
@@ -85,7 +89,11 @@ class LeaseKeeper:
             _log.warning("lease_keeper_restarted: the process that renews leases has exited")
         command = [sys.executable, "-P", "-c", _BOOTSTRAP, json.dumps(sys.path, default=str)]
         process = subprocess.Popen(
-            command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+            command,
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
         )
         assert process.stdin is not None
         with contextlib.suppress(OSError):
@@ -131,14 +139,18 @@ class LeaseKeeper:
 
     def _tell(self, leases: Iterable[Lease[Any]]) -> None:
         for lease in leases:
-            self._write(f"{lease.token} {lease.job_id} {lease.lease_s} {0 if self.was_paused else lease.renew_at}")
+            self._write(
+                f"{lease.token} {lease.job_id} {lease.lease_s} {0 if self.was_paused else lease.renew_at}"
+            )
 
     def _write(self, line: str) -> bool:
         """Send a line without blocking. Return False if the keeper has exited."""
         assert self._process is not None
         assert self._process.stdin is not None
         try:
-            os.write(self._process.stdin.fileno(), f"{line}\n".encode())  # A short write to a pipe is atomic.
+            os.write(
+                self._process.stdin.fileno(), f"{line}\n".encode()
+            )  # A short write to a pipe is atomic.
         except OSError as error:
             self._informed = None
             return isinstance(error, BlockingIOError)
@@ -158,7 +170,10 @@ class _Kept(msgspec.Struct):
 
 def main() -> None:
     """Run the keeper until its worker has gone."""
-    for number in (signal.SIGTERM, signal.SIGINT):  # The worker's tasks continue during a graceful shutdown.
+    for number in (
+        signal.SIGTERM,
+        signal.SIGINT,
+    ):  # The worker's tasks continue during a graceful shutdown.
         signal.signal(number, signal.SIG_IGN)
     worker, settings = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by the worker
     client = Client.over_grpc(settings)
@@ -168,7 +183,9 @@ def main() -> None:
     # A process that a task has forked can keep the pipe open after the worker's death.
     while (state := _state(worker)) != "gone":
         now = time.monotonic()
-        due = [(token, lease) for token, lease in list(kept.items()) if lease.renew_at <= now][:_MAX_RENEWALS]
+        due = [(token, lease) for token, lease in list(kept.items()) if lease.renew_at <= now][
+            :_MAX_RENEWALS
+        ]
         # A worker that a signal has stopped is not healthy, so its leases must expire.
         if not due or state == "stopped" or not _renew(client, due, kept):
             time.sleep(_TICK_S)
@@ -197,7 +214,8 @@ def _renew(client: Client, due: list[tuple[str, _Kept]], kept: dict[str, _Kept])
         return False
     for _, lease in due:
         lease.renew_at = sent_at + lease.lease_s * RENEW_AT
-    # This includes cancelled jobs. A responsive worker renews their leases itself, and a frozen one must lose them.
+    # This includes cancelled jobs. A responsive worker renews their leases itself, and a frozen one
+    # must lose them.
     for interrupt in response.interrupts:
         kept.pop(interrupt.lease_token, None)
     return True

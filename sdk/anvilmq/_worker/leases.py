@@ -1,7 +1,7 @@
 """Tracks when a worker's leases expire and need renewal. All times are monotonic seconds.
 
-Most jobs finish long before their lease needs renewal, so the table is not sorted. It keeps a lower bound on the next
-due time and scans all leases when that time arrives.
+Most jobs finish long before their lease needs renewal, so the table is not sorted. It keeps a lower
+bound on the next due time and scans all leases when that time arrives.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
 
     Attributes:
         times_out_at: When the attempt timeout expires, or infinity if there is none.
-        settling: Whether the job's outcome is being reported. Such a lease is neither renewed nor expired locally.
+        settling: Whether the job's outcome is being reported. Such a lease is neither renewed nor
+            expired locally.
     """
 
     job_id: str
@@ -61,13 +62,17 @@ class LeaseTable(Generic[Owner]):
     def __len__(self) -> int:
         return len(self._leases)
 
-    def add(self, job_id: str, token: str, lease_ms: int, timeout_ms: int, owner: Owner, now: float) -> Lease[Owner]:
+    def add(
+        self, job_id: str, token: str, lease_ms: int, timeout_ms: int, owner: Owner, now: float
+    ) -> Lease[Owner]:
         """Track a lease received at `now`. A `timeout_ms` of 0 means no attempt timeout."""
         lease_s = lease_ms / 1000
         renew_at = now + lease_s * RENEW_AT
         times_out_at = now + timeout_ms / 1000 if timeout_ms else math.inf
         # This runs for every job, so it avoids the cost of keyword arguments and min().
-        lease = Lease(job_id, token, lease_s, owner, now + lease_s * (1 - MARGIN), renew_at, times_out_at)
+        lease = Lease(
+            job_id, token, lease_s, owner, now + lease_s * (1 - MARGIN), renew_at, times_out_at
+        )
         self._leases[token] = lease
         if renew_at < self.next_at:
             self.next_at = renew_at
@@ -124,7 +129,8 @@ class LeaseTable(Generic[Owner]):
         sent_at, leases = self._renewals.pop(seq, (0.0, []))
         for lease in leases:
             if lease.token not in lost:
-                # The broker extends the lease from a later time than `sent_at`, so this estimate is safe.
+                # The broker extends the lease from a later time than `sent_at`, so this estimate is
+                # safe.
                 lease.expires_at = max(lease.expires_at, sent_at + lease.lease_s)
 
     def disconnected(self) -> None:

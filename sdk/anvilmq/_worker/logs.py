@@ -21,7 +21,12 @@ class JobFields(logging.Filter):
             job = context.current_job()
         except LookupError:
             return True
-        fields = {"job_id": job.id, "job_name": job.name, "queue": job.queue, "attempt": job.attempt}
+        fields = {
+            "job_id": job.id,
+            "job_name": job.name,
+            "queue": job.queue,
+            "attempt": job.attempt,
+        }
         for name, value in fields.items():
             if not hasattr(record, name):
                 setattr(record, name, value)
@@ -30,14 +35,18 @@ class JobFields(logging.Filter):
 
 def handler_key(handler: logging.Handler) -> str:
     """Identify a logging handler across processes that have imported the same application."""
-    target = getattr(handler, "baseFilename", None) or getattr(getattr(handler, "stream", None), "name", "")
+    target = getattr(handler, "baseFilename", None) or getattr(
+        getattr(handler, "stream", None), "name", ""
+    )
     return f"{type(handler).__name__} {handler.name} {type(handler.formatter).__name__} {target}"
 
 
 def runs_application_code(handler: logging.Handler) -> bool:
     """Return whether a logging handler may need the original record, or the context in which it was logged."""
     parts = filter(None, (handler, handler.formatter, *handler.filters))
-    return any(type(part).__module__.partition(".")[0] not in ("logging", "anvilmq") for part in parts)
+    return any(
+        type(part).__module__.partition(".")[0] not in ("logging", "anvilmq") for part in parts
+    )
 
 
 class AttemptLog:
@@ -48,14 +57,21 @@ class AttemptLog:
             return
         if ending.settlement is None:
             _log.warning(
-                "attempt_interrupted: %s: %s", attempt_name(attempt), attempt.cause, extra=attempt_fields(attempt)
+                "attempt_interrupted: %s: %s",
+                attempt_name(attempt),
+                attempt.cause,
+                extra=attempt_fields(attempt),
             )
         elif ending.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
             log_failure(attempt, ending, ending.settlement.error, seen_by_middleware=True)
 
 
 def log_failure(
-    attempt: Attempt, ending: AttemptResult, error: types.JobError, *, seen_by_middleware: bool = False
+    attempt: Attempt,
+    ending: AttemptResult,
+    error: types.JobError,
+    *,
+    seen_by_middleware: bool = False,
 ) -> None:
     """Log a failed attempt. Include the traceback only if the job will not be retried."""
     _log.log(
@@ -67,8 +83,11 @@ def log_failure(
         error.message,
         # An exception in a child process reaches the worker only as text.
         f"\n{error.stack}" if ending.is_final and ending.error is None else "",
-        exc_info=ending.error if ending.is_final and not isinstance(ending.error, HandlerFailed) else None,
-        extra=attempt_fields(attempt) | {"err_type": error.type, "_seen_by_middleware": seen_by_middleware},
+        exc_info=ending.error
+        if ending.is_final and not isinstance(ending.error, HandlerFailed)
+        else None,
+        extra=attempt_fields(attempt)
+        | {"err_type": error.type, "_seen_by_middleware": seen_by_middleware},
     )
 
 
@@ -80,7 +99,8 @@ def log_final_interrupt(attempt: Attempt) -> None:
         attempt_name(attempt),
         attempt.cause,
         attempt.cause_text,
-        extra=attempt_fields(attempt) | {"err_type": str(attempt.cause), "_seen_by_middleware": is_timeout},
+        extra=attempt_fields(attempt)
+        | {"err_type": str(attempt.cause), "_seen_by_middleware": is_timeout},
     )
 
 
@@ -91,4 +111,9 @@ def attempt_name(attempt: Attempt) -> str:
 
 def attempt_fields(attempt: Attempt) -> dict[str, object]:
     delivery = attempt.delivery
-    return {"job_id": attempt.job_id, "job_name": delivery.name, "queue": delivery.queue, "attempt": delivery.attempt}
+    return {
+        "job_id": attempt.job_id,
+        "job_name": delivery.name,
+        "queue": delivery.queue,
+        "attempt": delivery.attempt,
+    }

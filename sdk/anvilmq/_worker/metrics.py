@@ -1,7 +1,7 @@
 """Prometheus metrics for a worker.
 
-Run times are counted here, because a prometheus-client observation costs ten times as much. The library is imported
-only to serve a scrape.
+Run times are counted here, because a prometheus-client observation costs ten times as much. The
+library is imported only to serve a scrape.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ class Metrics:
                 "Number of times the handler event loop was blocked for at least 5 seconds.",
                 loop_stalls,
             ),
-            "worker_reconnects": ("Number of broker sessions that were lost or failed to open.", reconnects),
+            "worker_reconnects": (
+                "Number of broker sessions that were lost or failed to open.",
+                reconnects,
+            ),
             "worker_leases_lost": (
                 "Number of times a job's lease was lost before its outcome was recorded.",
                 leases_lost,
@@ -78,12 +81,20 @@ class Metrics:
         return _render(self, self._outbox)
 
     def collect(self) -> Iterator[Any]:
-        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+        from prometheus_client.core import (
+            CounterMetricFamily,
+            GaugeMetricFamily,
+            HistogramMetricFamily,
+        )
 
-        runs = HistogramMetricFamily("anvilmq_worker_run_seconds", "Handler run time in seconds.", labels=["queue"])
+        runs = HistogramMetricFamily(
+            "anvilmq_worker_run_seconds", "Handler run time in seconds.", labels=["queue"]
+        )
         with self._lock:
             for queue, histogram in self._runs.items():
-                buckets = list(zip((*map(str, BUCKETS_S), "+Inf"), accumulate(histogram.counts), strict=True))
+                buckets = list(
+                    zip((*map(str, BUCKETS_S), "+Inf"), accumulate(histogram.counts), strict=True)
+                )
                 runs.add_metric([queue], buckets, histogram.sum_s)
         yield runs
         for name, (description, read) in self._counters.items():
@@ -119,7 +130,9 @@ class RelayMetrics:
             value=sum(relay.failures for relay in self._relays),
         )
         backlogs, now_ms = [relay.backlog for relay in self._relays], self._now_ms()
-        oldest_at_ms = min((backlog.oldest_at_ms for backlog in backlogs if backlog.oldest_at_ms), default=now_ms)
+        oldest_at_ms = min(
+            (backlog.oldest_at_ms for backlog in backlogs if backlog.oldest_at_ms), default=now_ms
+        )
         for name, description, value in (
             ("rows", "Number of rows in the outbox.", sum(backlog.rows for backlog in backlogs)),
             (
@@ -127,9 +140,15 @@ class RelayMetrics:
                 "Number of outbox rows that were rejected, or that wait behind a rejected row.",
                 sum(backlog.postponed_rows for backlog in backlogs),
             ),
-            ("oldest_row_age_seconds", "Age of the oldest row in the outbox.", max(0, now_ms - oldest_at_ms) / 1_000),
+            (
+                "oldest_row_age_seconds",
+                "Age of the oldest row in the outbox.",
+                max(0, now_ms - oldest_at_ms) / 1_000,
+            ),
         ):
-            yield GaugeMetricFamily(f"anvilmq_outbox_{name}", description, value if backlogs else None)
+            yield GaugeMetricFamily(
+                f"anvilmq_outbox_{name}", description, value if backlogs else None
+            )
 
 
 def _render(*collectors: Any) -> bytes:

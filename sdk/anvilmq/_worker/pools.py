@@ -1,7 +1,7 @@
 """Concurrency slots, prefetching and flow control for a worker pool.
 
-The I/O thread, the handler loop and handler threads all use a pool, so a lock protects it. The thread that finishes a
-job takes the next prefetched job directly, without involving the I/O thread.
+The I/O thread, the handler loop and handler threads all use a pool, so a lock protects it. The
+thread that finishes a job takes the next prefetched job directly, without involving the I/O thread.
 """
 
 from __future__ import annotations
@@ -39,7 +39,13 @@ class Slots:
     """The running and prefetched attempts of one pool. `prefetch` optionally caps the adaptive prefetch count."""
 
     def __init__(
-        self, pool_id: int, queues: Sequence[str], slots: int, prefetch: int | None = None, *, detached: bool = False
+        self,
+        pool_id: int,
+        queues: Sequence[str],
+        slots: int,
+        prefetch: int | None = None,
+        *,
+        detached: bool = False,
     ) -> None:
         self.pool_id = pool_id
         self.detached = detached

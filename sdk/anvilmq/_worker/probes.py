@@ -24,7 +24,12 @@ class HttpServer:
     """
 
     def __init__(
-        self, address: str, *, ready: Callable[[], bool], metrics: Callable[[], bytes], problem: Callable[[], str] = str
+        self,
+        address: str,
+        *,
+        ready: Callable[[], bool],
+        metrics: Callable[[], bytes],
+        problem: Callable[[], str] = str,
     ) -> None:
         self._problem = problem
         self.address = address
@@ -38,15 +43,21 @@ class HttpServer:
         try:
             self._server = await self._listen()
         except OSError as error:
-            raise errors.SettingInvalid("http", f"cannot listen on {self.address}: {error.strerror}") from error
+            raise errors.SettingInvalid(
+                "http", f"cannot listen on {self.address}: {error.strerror}"
+            ) from error
         host = f"[{self._host}]" if ":" in self._host else self._host
         self.address = f"{host}:{self._server.sockets[0].getsockname()[1]}"
 
     async def _listen(self) -> asyncio.Server:
         if ":" not in self._host:
-            return await asyncio.start_server(self._serve, self._host, self._port, limit=MAX_REQUEST_BYTES)
+            return await asyncio.start_server(
+                self._serve, self._host, self._port, limit=MAX_REQUEST_BYTES
+            )
         # asyncio binds [::] for IPv6 only, but the kubelet may probe the pod's IPv4 address.
-        listener = socket.create_server((self._host, self._port), family=socket.AF_INET6, dualstack_ipv6=True)
+        listener = socket.create_server(
+            (self._host, self._port), family=socket.AF_INET6, dualstack_ipv6=True
+        )
         return await asyncio.start_server(self._serve, sock=listener, limit=MAX_REQUEST_BYTES)
 
     def stop(self) -> None:
@@ -55,7 +66,9 @@ class HttpServer:
             self._server = None
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        with contextlib.suppress(
+            TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError
+        ):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 head = await reader.readuntil(b"\r\n\r\n")
                 writer.write(self._handle_request(head))
@@ -75,7 +88,9 @@ class HttpServer:
             case b"/readyz" if self._ready():
                 response = _response("200 OK", b"ok\n")
             case b"/readyz":
-                response = _response("503 Service Unavailable", b"not connected to the broker, or shutting down\n")
+                response = _response(
+                    "503 Service Unavailable", b"not connected to the broker, or shutting down\n"
+                )
             case b"/metrics":
                 response = _response("200 OK", self._metrics(), _METRICS)
             case _:
@@ -84,16 +99,16 @@ class HttpServer:
 
 
 def _response(status: str, body: bytes, content_type: str = _PLAIN) -> bytes:
-    head = (
-        f"HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
-    )
+    head = f"HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
     return head.encode() + body
 
 
 def _split(address: str) -> tuple[str, int]:
     host, separator, port = address.rpartition(":")
     if not separator or not port.isdecimal() or int(port) >= 2**16:
-        raise errors.SettingInvalid("http", f"must be host:port, such as 0.0.0.0:8081, got {address!r}")
+        raise errors.SettingInvalid(
+            "http", f"must be host:port, such as 0.0.0.0:8081, got {address!r}"
+        )
     host = host.strip("[]")
     if host in ("", "::"):
         host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - all interfaces

@@ -88,7 +88,9 @@ class WorkerRuntime:
         )
         self.handlers = Handlers(self._executor, self.dispatcher.ended, run_isolated)
         self.http = (
-            HttpServer(http, ready=self._is_ready, metrics=self.metrics.text, problem=self._problem) if http else None
+            HttpServer(http, ready=self._is_ready, metrics=self.metrics.text, problem=self._problem)
+            if http
+            else None
         )
 
     def start(self) -> Reply[None]:
@@ -124,7 +126,8 @@ class WorkerRuntime:
         shutdown = self.dispatcher.shut_down(grace_s)
         if (http := self.http) is not None:
             shutdown.add_done_callback(lambda _: http.stop())
-        # If the caller is cancelled, shutdown continues and the probes stay available until it finishes.
+        # If the caller is cancelled, shutdown continues and the probes stay available until it
+        # finishes.
         await asyncio.shield(shutdown)
 
     def _drain(self) -> None:

@@ -104,8 +104,10 @@ class Session:
         """Create a session that is not connected yet.
 
         Args:
-            handler_limits: The attempt limits that each pool's handlers declare to the broker, by pool ID.
-            jobs_left: Returns how many more jobs the worker may accept, or None if there is no limit.
+            handler_limits: The attempt limits that each pool's handlers declare to the broker, by
+                pool ID.
+            jobs_left: Returns how many more jobs the worker may accept, or None if there is no
+                limit.
         """
         self._handler_limits = handler_limits or {}
         self._jobs_left = jobs_left
@@ -147,7 +149,12 @@ class Session:
         handler raised, the job will run again, or its group or flow may have jobs waiting for it.
         """
         self._inbox.append((attempt, ending))
-        if ending.error is not None or not ending.is_final or attempt.delivery.group_id or attempt.delivery.flow_id:
+        if (
+            ending.error is not None
+            or not ending.is_final
+            or attempt.delivery.group_id
+            or attempt.delivery.flow_id
+        ):
             self._has_urgent_outcome = True
 
     def flush_outcomes(self) -> None:
@@ -165,7 +172,9 @@ class Session:
         self._post(lambda: self._put_progress(attempt, progress_json))
 
     def report_blocked(self, attempt: Attempt, reason: str, message: str) -> None:
-        self._post(lambda: self._put_blocked(attempt, types.Blocked(reason=reason, message=message)))
+        self._post(
+            lambda: self._put_blocked(attempt, types.Blocked(reason=reason, message=message))
+        )
 
     def append_log(self, attempt: Attempt, level: str, line: str) -> None:
         entry = types.JobLogLine(at_ms=self._clock.now_ms(), level=level, line=line)
@@ -251,7 +260,9 @@ class Session:
     async def _run_stream(self) -> float:
         """Run one stream until it ends, and return the delay before reconnecting."""
         now = self._clock.monotonic()
-        stream = self._stream = _StreamState(wake=asyncio.Event(), last_received_at=now, ping_at=now + OPEN_TIMEOUT_S)
+        stream = self._stream = _StreamState(
+            wake=asyncio.Event(), last_received_at=now, ping_at=now + OPEN_TIMEOUT_S
+        )
         stream.reader = asyncio.create_task(self._read(stream))
         try:
             await asyncio.wait([stream.reader])
@@ -301,7 +312,9 @@ class Session:
         frame.open.worker.CopyFrom(self._identity)
         frame.open.max_frame_bytes = MAX_FRAME_BYTES
         for slots in self._pools.values():
-            slots.open_credit = 0  # Credit that was granted on an earlier stream does not carry over.
+            slots.open_credit = (
+                0  # Credit that was granted on an earlier stream does not carry over.
+            )
             frame.open.pools.add(
                 id=slots.pool_id,
                 queues=slots.queues,
@@ -309,7 +322,8 @@ class Session:
                 handlers=self._handler_limits.get(slots.pool_id),
                 max_stalled=slots.max_stalled,
             )
-        # Resume the timed-out leases too, because the broker is still waiting to hear that their handlers have ended.
+        # Resume the timed-out leases too, because the broker is still waiting to hear that their
+        # handlers have ended.
         for lease in (*self.leases.held(), *self._timed_out_leases.values()):
             frame.open.resume.add(job_id=lease.job_id, lease_token=lease.token)
         return frame
@@ -321,8 +335,8 @@ class Session:
         for slots in self._pools.values():
             missing = slots.missing_credit(self.round_trip_s)
             if jobs_left is not None:
-                # Let each pool request all the jobs that `max_jobs` still allows. If that number were divided between
-                # the pools, an idle pool would never use its share.
+                # Let each pool request all the jobs that `max_jobs` still allows. If that number
+                # were divided between the pools, an idle pool would never use its share.
                 missing = min(missing, jobs_left - slots.open_credit)
             if grant := slots.grant(max(0, missing)):
                 grants.append(grant)
@@ -342,7 +356,9 @@ class Session:
         self._update_batching()
         if response.HasField("renewed"):
             lost = {
-                interrupt.lease_token for interrupt in response.renewed.interrupts if _cause(interrupt).lease_is_dead
+                interrupt.lease_token
+                for interrupt in response.renewed.interrupts
+                if _cause(interrupt).lease_is_dead
             }
             self.leases.renewed(response.renewed.seq, lost)
             self._on_interrupts(response.renewed.interrupts)
@@ -356,7 +372,8 @@ class Session:
     def _update_batching(self) -> None:
         """Let completions accumulate while an acknowledgement is due and no pool is short of credit.
 
-        This needs no timer, because the broker acknowledges immediately when anything waits for a completion.
+        This needs no timer, because the broker acknowledges immediately when anything waits for a
+        completion.
         """
         self._batching = (
             self._buffer.awaits_acknowledgement
@@ -366,7 +383,9 @@ class Session:
         if self._inbox and not self._batching:
             self.wake()
 
-    def _on_opened(self, stream: _StreamState, opened: wire.WorkResponse.Opened, now: float) -> None:
+    def _on_opened(
+        self, stream: _StreamState, opened: wire.WorkResponse.Opened, now: float
+    ) -> None:
         stream.opened = True
         stream.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
         stream.ping_at = now + stream.ping_every_s
@@ -396,7 +415,9 @@ class Session:
             return
         sent_at, settled = entry
         trip_s = now - sent_at
-        self.round_trip_s += (trip_s - self.round_trip_s) * (_ROUND_TRIP_WEIGHT if self.round_trip_s else 1)
+        self.round_trip_s += (trip_s - self.round_trip_s) * (
+            _ROUND_TRIP_WEIGHT if self.round_trip_s else 1
+        )
         rejections = {error.index: error for error in result.errors} if result.errors else {}
         drop = self.leases.drop
         for index, pending in enumerate(settled):
@@ -445,15 +466,16 @@ class Session:
             self._flush()
         for interrupt in interrupts:
             lease = self.leases.find(interrupt.lease_token)
-            # The lease may be gone because the broker accepted the job's outcome before a reconnect. In that case,
-            # wait for the response to the resent outcome.
+            # The lease may be gone because the broker accepted the job's outcome before a
+            # reconnect. In that case, wait for the response to the resent outcome.
             if lease is not None and not lease.settling:
                 self._interrupt(lease, _cause(interrupt), interrupt.reason)
 
     def _interrupt(self, lease: Lease[Attempt], cause: Cause, text: str) -> None:
         """Tell the listener to interrupt a handler.
 
-        If the cause has ended the lease, first discard the attempt's unsent reports and durable step results.
+        If the cause has ended the lease, first discard the attempt's unsent reports and durable
+        step results.
         """
         if cause.lease_is_dead:
             self.leases.drop(lease.token)
@@ -482,7 +504,8 @@ class Session:
             stream.go_away_received = True
 
     def _flush(self) -> None:
-        # Clear the flag first. A concurrent message then causes a spurious flush instead of a lost one.
+        # Clear the flag first. A concurrent message then causes a spurious flush instead of a lost
+        # one.
         self._flush_scheduled = False
         self._drain_inbox()
         self.wake()
@@ -495,7 +518,9 @@ class Session:
         """
         self._has_urgent_outcome = False  # Every queued outcome is handled below.
         inbox = self._inbox
-        mark_settling = self.leases.settle  # Returns None if the lease is gone or is already settling.
+        mark_settling = (
+            self.leases.settle
+        )  # Returns None if the lease is gone or is already settling.
         buffer_settlement = self._buffer.settle
         while inbox:
             item = inbox.popleft()
@@ -523,7 +548,10 @@ class Session:
             return  # The report has already been queued.
         lease.settling = True
         report = wire.Settlement(
-            job_id=lease.job_id, lease_token=lease.token, outcome=wire.SETTLE_OUTCOME_RELEASE, timed_out=True
+            job_id=lease.job_id,
+            lease_token=lease.token,
+            outcome=wire.SETTLE_OUTCOME_RELEASE,
+            timed_out=True,
         )
         self._buffer.settle(PendingSettlement(lease, report, size=0))
 
@@ -555,7 +583,11 @@ class Session:
         if (stream := self._stream) is not None:
             if stream.ping_at < at:
                 at = stream.ping_at
-            if stream.opened and (report_at := self._buffer.next_report_at()) is not None and report_at < at:
+            if (
+                stream.opened
+                and (report_at := self._buffer.next_report_at()) is not None
+                and report_at < at
+            ):
                 at = report_at
         if self._timer is not None and self._timer_at <= at:
             return
@@ -589,13 +621,17 @@ class Session:
         for lease in due.expired:
             self._interrupt(lease, Cause.LEASE_LOST, "the lease expired before it could be renewed")
         for lease in due.timed_out:
-            self._interrupt(lease, Cause.ATTEMPT_TIMEOUT, "the attempt took longer than its attempt_timeout")
+            self._interrupt(
+                lease, Cause.ATTEMPT_TIMEOUT, "the attempt took longer than its attempt_timeout"
+            )
 
     def _ping(self, stream: _StreamState, now: float) -> None:
         if not stream.opened:
             self._abort_stream(f"the broker did not respond within {OPEN_TIMEOUT_S:g} s")
         elif now - stream.last_received_at > stream.ping_every_s * MISSED_PINGS:
-            self._abort_stream(f"no response from the broker for {now - stream.last_received_at:.0f} s")
+            self._abort_stream(
+                f"no response from the broker for {now - stream.last_received_at:.0f} s"
+            )
         else:
             self._buffer.ping(self._clock.now_ms())
         stream.ping_at = now + stream.ping_every_s

@@ -44,12 +44,18 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
         if isinstance(error, outcomes.Retry):
             return fail(attempt, error, retry_after_ms=error.after_ms)
         if isinstance(error, outcomes.HandlerFailed):
-            return fail(attempt, error, non_retryable=error.permanent, retry_after_ms=error.after_ms)
+            return fail(
+                attempt, error, non_retryable=error.permanent, retry_after_ms=error.after_ms
+            )
         if isinstance(error, outcomes.Release):
             return release(attempt, str(error.reason), delay_ms=error.delay_ms, error=error)
         if isinstance(error, outcomes.AwaitChildren):
             return await_children(attempt, error)
-        if attempt.replay is not None and attempt.replay.suspended and is_only(error, outcomes.Suspended):
+        if (
+            attempt.replay is not None
+            and attempt.replay.suspended
+            and is_only(error, outcomes.Suspended)
+        ):
             return suspend(attempt, attempt.replay, error)
         final = is_non_retryable(attempt, error)
     except BaseException as problem:  # noqa: BLE001 - a malformed outcome counts as an ordinary failure
@@ -64,16 +70,21 @@ def conclude(attempt: Attempt, replay: Replay, ending: AttemptResult) -> Routine
         yield from patches.abandon_after(attempt.run, ending.error)
     except asyncio.CancelledError as error:
         return from_exception(attempt, error)
-    if ending.settlement is None or (attempt.cause is not None and isinstance(ending.error, asyncio.CancelledError)):
+    if ending.settlement is None or (
+        attempt.cause is not None and isinstance(ending.error, asyncio.CancelledError)
+    ):
         return ending
     if _is_temporary(replay.abort_error):
-        return _hold(attempt, f"a request to the broker failed, and will be repeated: {replay.abort_error}")
+        return _hold(
+            attempt, f"a request to the broker failed, and will be repeated: {replay.abort_error}"
+        )
     if replay.abort_error is not None:
         return from_exception(attempt, replay.abort_error)
     if reason := replay.hold_reason or _misfit(attempt, replay, ending):
         return _hold(attempt, reason)
     if replay.suspended:
-        # The handler may have caught the exception, for example with `gather(..., return_exceptions=True)`.
+        # The handler may have caught the exception, for example with
+        # `gather(..., return_exceptions=True)`.
         return suspend(attempt, replay, outcomes.Suspended())
     if ending.error is None or is_only(ending.error, outcomes.CancelRequested):
         if skipped := replay.history.unreached():
@@ -95,10 +106,19 @@ def _misfit(attempt: Attempt, replay: Replay, ending: AttemptResult) -> str:
     """Return why the run must not end like this, given the part of the job's history that it has not reached."""
     error = ending.error
     is_final = ending.is_final or (error is not None and replay.failures.caused(error))
-    if replay.cancel_calls_ms or (isinstance(error, Exception) and not (is_final or replay.suspended)):
+    if replay.cancel_calls_ms or (
+        isinstance(error, Exception) and not (is_final or replay.suspended)
+    ):
         return ""
-    is_bug = isinstance(error, Exception) and not (replay.suspended or isinstance(error, outcomes.Outcome))
-    if error is not None and is_bug and attempt.definition.strict and (skipped := replay.history.unreached()):
+    is_bug = isinstance(error, Exception) and not (
+        replay.suspended or isinstance(error, outcomes.Outcome)
+    )
+    if (
+        error is not None
+        and is_bug
+        and attempt.definition.strict
+        and (skipped := replay.history.unreached())
+    ):
         described = describe(error)
         return (
             f"the handler failed before it reached {skipped[0].name!r}, which an earlier run saved. "
@@ -108,7 +128,9 @@ def _misfit(attempt: Attempt, replay: Replay, ending: AttemptResult) -> str:
 
 
 def _hold(attempt: Attempt, reason: str) -> AttemptResult:
-    _log.warning("job_held: %s: %s", logs.attempt_name(attempt), reason, extra=logs.attempt_fields(attempt))
+    _log.warning(
+        "job_held: %s: %s", logs.attempt_name(attempt), reason, extra=logs.attempt_fields(attempt)
+    )
     ending = release(attempt, reason, delay_ms=_HOLD_DELAY_MS)
     cast("wire.Settlement", ending.settlement).MergeFrom(wire.Settlement(hold=True, uncounted=True))
     return ending
@@ -121,8 +143,12 @@ def _with_saved_failures(
     asks_for_retry = attempt.run.asks_for_retry(error)
     if not ending.is_final and not asks_for_retry and replay.failures.caused(error):
         ending = fail(attempt, error, non_retryable=True)
-        cast("wire.Settlement", ending.settlement).tries_exhausted = not isinstance(error, errors.JobEnded)
-    names = replay.failures.to_discard(error, is_final=ending.is_final, asks_for_retry=asks_for_retry)
+        cast("wire.Settlement", ending.settlement).tries_exhausted = not isinstance(
+            error, errors.JobEnded
+        )
+    names = replay.failures.to_discard(
+        error, is_final=ending.is_final, asks_for_retry=asks_for_retry
+    )
     settlement = cast("wire.Settlement", ending.settlement)
     settlement.discarded_failures.extend(names)
     settlement.discards_path = attempt.definition.strict and not replay.failures.caused(error)
@@ -137,7 +163,12 @@ def interrupted(attempt: Attempt, error: BaseException | None = None) -> Attempt
 
 
 def release(
-    attempt: Attempt, reason: str, *, delay_ms: int = 0, error: BaseException | None = None, no_handler: bool = False
+    attempt: Attempt,
+    reason: str,
+    *,
+    delay_ms: int = 0,
+    error: BaseException | None = None,
+    no_handler: bool = False,
 ) -> AttemptResult:
     settlement = wire.Settlement(
         job_id=attempt.job_id,
@@ -160,14 +191,24 @@ def await_children(attempt: Attempt, error: BaseException) -> AttemptResult:
 
 def suspend(attempt: Attempt, replay: Replay, error: BaseException) -> AttemptResult:
     settlement = wire.Settlement(
-        job_id=attempt.job_id, lease_token=attempt.token, outcome=wire.SETTLE_OUTCOME_SUSPEND, waits=replay.waits
+        job_id=attempt.job_id,
+        lease_token=attempt.token,
+        outcome=wire.SETTLE_OUTCOME_SUSPEND,
+        waits=replay.waits,
     )
-    settlement.cancel_calls, settlement.delay_ms = bool(replay.cancel_calls_ms), replay.cancel_calls_ms
+    settlement.cancel_calls, settlement.delay_ms = (
+        bool(replay.cancel_calls_ms),
+        replay.cancel_calls_ms,
+    )
     return AttemptResult(settlement, size=settlement.ByteSize(), error=error)
 
 
 def fail(
-    attempt: Attempt, error: BaseException, *, non_retryable: bool = False, retry_after_ms: int | None = None
+    attempt: Attempt,
+    error: BaseException,
+    *,
+    non_retryable: bool = False,
+    retry_after_ms: int | None = None,
 ) -> AttemptResult:
     described = describe(error)
     settlement = wire.Settlement(
@@ -182,14 +223,23 @@ def fail(
     return AttemptResult(settlement, size=described.ByteSize(), error=error, is_final=is_final)
 
 
-def replace_rejected(rejected: PendingSettlement, error: types.ItemError) -> tuple[wire.Settlement, int] | None:
+def replace_rejected(
+    rejected: PendingSettlement, error: types.ItemError
+) -> tuple[wire.Settlement, int] | None:
     """Return a permanent failure, and its size, to send in place of a rejected settlement.
 
-    The lease is still valid, so the job would otherwise stall. Return None if the rejected settlement was itself a
-    failure without a custom delay.
+    The lease is still valid, so the job would otherwise stall. Return None if the rejected
+    settlement was itself a failure without a custom delay.
     """
-    if rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL and not rejected.settlement.HasField("retry_after_ms"):
-        _log.error("failure_refused: %s: %s", error.reason, error.message, extra={"job_id": rejected.lease.job_id})
+    if rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL and not rejected.settlement.HasField(
+        "retry_after_ms"
+    ):
+        _log.error(
+            "failure_refused: %s: %s",
+            error.reason,
+            error.message,
+            extra={"job_id": rejected.lease.job_id},
+        )
         return None
     cause = errors.from_item_error(error)
     # The broker's messages refer to the gRPC API, so give the remedy in Python instead.

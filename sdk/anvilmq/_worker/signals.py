@@ -17,10 +17,12 @@ _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 class _Forks:
     """Restores the default signal handling in forked children.
 
-    Otherwise a child would ignore SIGTERM and write it to the worker's wakeup socket, which would stop the worker.
+    Otherwise a child would ignore SIGTERM and write it to the worker's wakeup socket, which would
+    stop the worker.
 
     Attributes:
-        depth: The number of forks that led to this process. Reading it is cheaper than calling `os.getpid`.
+        depth: The number of forks that led to this process. Reading it is cheaper than calling
+            `os.getpid`.
     """
 
     def __init__(self) -> None:
@@ -28,11 +30,16 @@ class _Forks:
         self.listening = False
         self._thread = threading.local()
         if hasattr(os, "register_at_fork"):
-            os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._reset)
+            os.register_at_fork(
+                before=self._block, after_in_parent=self._unblock, after_in_child=self._reset
+            )
 
     def _block(self) -> None:
-        # The parent can signal the child before `_reset` has run. A blocked signal stays pending until then.
-        self._thread.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS) if self.listening else None
+        # The parent can signal the child before `_reset` has run. A blocked signal stays pending
+        # until then.
+        self._thread.mask = (
+            signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS) if self.listening else None
+        )
 
     def _unblock(self) -> None:
         if (mask := getattr(self._thread, "mask", None)) is not None:
@@ -59,18 +66,23 @@ def on_shutdown_signal(callback: Callable[[], None]) -> Iterator[None]:
         return
 
     def fall_back(_number: int, _frame: FrameType | None) -> None:
-        # A job that calls `loop.add_signal_handler` replaces the wakeup socket, so the listener misses the signal.
-        if (current := signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)) != writer.fileno():
+        # A job that calls `loop.add_signal_handler` replaces the wakeup socket, so the listener
+        # misses the signal.
+        if (
+            current := signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
+        ) != writer.fileno():
             signal.set_wakeup_fd(current)
             callback()
 
-    # Python and asyncio signal handlers run in the main thread, which a job may be blocking. Read signals from the
-    # wakeup socket in a separate thread instead.
+    # Python and asyncio signal handlers run in the main thread, which a job may be blocking. Read
+    # signals from the wakeup socket in a separate thread instead.
     reader, writer = socket.socketpair()
     writer.setblocking(False)
     before = {number: signal.signal(number, fall_back) for number in _SIGNALS}
     wakeup = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
-    listener = threading.Thread(target=_listen, args=(reader, callback), name="anvilmq-signals", daemon=True)
+    listener = threading.Thread(
+        target=_listen, args=(reader, callback), name="anvilmq-signals", daemon=True
+    )
     listener.start()
     FORKS.listening = True
     try:
@@ -80,7 +92,8 @@ def on_shutdown_signal(callback: Callable[[], None]) -> Iterator[None]:
         for number, handler in before.items():
             signal.signal(number, handler)
         signal.set_wakeup_fd(wakeup)
-        # Closing alone would not wake the listener while a forked child still holds a copy of the socket.
+        # Closing alone would not wake the listener while a forked child still holds a copy of the
+        # socket.
         writer.shutdown(socket.SHUT_WR)
         writer.close()
         listener.join()

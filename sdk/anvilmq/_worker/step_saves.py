@@ -53,7 +53,8 @@ class StepSaves:
         batch = self._sent.pop(response.seq, ())
         backoffs_ms = response.backoffs_ms or [0] * len(batch)
         waiters.resolve(
-            (pending.saved, rejections.get(index, backoffs_ms[index])) for index, pending in enumerate(batch)
+            (pending.saved, rejections.get(index, backoffs_ms[index]))
+            for index, pending in enumerate(batch)
         )
 
     def disconnected(self) -> None:

@@ -19,7 +19,9 @@ MIN_PAUSE_S: Final = 0.3
 class Watchdog:
     """Pings the handler loop through `post`, and logs its `stack` if it does not respond."""
 
-    def __init__(self, post: Callable[[Callable[[], None]], None], stack: Callable[[], str]) -> None:
+    def __init__(
+        self, post: Callable[[Callable[[], None]], None], stack: Callable[[], str]
+    ) -> None:
         self.stalls = 0
         """Number of times the loop has been blocked."""
         self._post = post

@@ -33,8 +33,9 @@ TASKS_PACKAGE: Final = "django.tasks" if django.VERSION >= (6, 0) else "django_t
 def setup(app: Anvil, *, module: str = "jobs") -> None:
     """Load Django, import the handlers of each installed Django app, and add `DjangoMiddleware`.
 
-    Call this in the worker's entry module, after setting `DJANGO_SETTINGS_MODULE`. Producers do not need it. If the
-    `TASKS` setting uses AnvilMQ's backend, each Django app's `tasks` module is imported too.
+    Call this in the worker's entry module, after setting `DJANGO_SETTINGS_MODULE`. Producers do not
+    need it. If the `TASKS` setting uses AnvilMQ's backend, each Django app's `tasks` module is
+    imported too.
 
     Args:
         app: The app that the worker runs.
@@ -45,7 +46,9 @@ def setup(app: Anvil, *, module: str = "jobs") -> None:
     autodiscover_modules(module)
     for alias, backend in getattr(settings, "TASKS", {}).items():
         if "anvilmq." in backend.get("BACKEND", ""):
-            import_string(f"{TASKS_PACKAGE}.task_backends")[alias]  # Creating the backend registers its queues.
+            import_string(f"{TASKS_PACKAGE}.task_backends")[
+                alias
+            ]  # Creating the backend registers its queues.
             autodiscover_modules("tasks")
     if not any(isinstance(middleware, DjangoMiddleware) for middleware in app.middleware):
         # Make it the outermost middleware, because others may also use the database.
@@ -53,7 +56,12 @@ def setup(app: Anvil, *, module: str = "jobs") -> None:
 
 
 def add_on_commit(
-    job: JobRef[A, Any], args: A, *, using: str | None = None, robust: bool = False, **options: Unpack[AddOptions]
+    job: JobRef[A, Any],
+    args: A,
+    *,
+    using: str | None = None,
+    robust: bool = False,
+    **options: Unpack[AddOptions],
 ) -> None:
     """Add a job when the current transaction commits, or immediately if there is no transaction.
 
@@ -97,7 +105,8 @@ class DjangoMiddleware(Middleware):
 
     @contextlib.asynccontextmanager
     async def attempt_async(self, job: Job) -> AsyncIterator[None]:
-        # Give the attempt its own thread for queries, so that it cannot close another job's connection.
+        # Give the attempt its own thread for queries, so that it cannot close another job's
+        # connection.
         async with ThreadSensitiveContext():
             try:
                 yield
@@ -119,7 +128,12 @@ def _close_broken_connections() -> None:
     """Let the next query reconnect, unless that would hide the loss of an open transaction."""
     for connection in db.connections.all(initialized_only=True):
         has_failed = connection.connection is not None and connection.errors_occurred
-        if has_failed and connection.autocommit and not connection.in_atomic_block and not connection.is_usable():
+        if (
+            has_failed
+            and connection.autocommit
+            and not connection.in_atomic_block
+            and not connection.is_usable()
+        ):
             with contextlib.suppress(db.Error):
                 connection.close()
 
@@ -132,7 +146,8 @@ def _release_connections(*, reuse: bool) -> None:
             if connection.in_atomic_block and _in_test_transaction(connection):
                 continue
             if reuse:
-                # Without this check, a database restart would cost one attempt per persistent connection.
+                # Without this check, a database restart would cost one attempt per persistent
+                # connection.
                 connection.health_check_enabled = True
                 connection.close_if_unusable_or_obsolete()
             else:

@@ -34,13 +34,21 @@ __all__ = ["AnvilBackend"]
 _log = logging.getLogger("anvilmq.django")
 
 _base, _backends, _exceptions, _signals = (
-    importlib.import_module(f"{TASKS_PACKAGE}.{name}") for name in ("base", "backends.base", "exceptions", "signals")
+    importlib.import_module(f"{TASKS_PACKAGE}.{name}")
+    for name in ("base", "backends.base", "exceptions", "signals")
 )
 _normalize_json: Callable[[object], Any] = import_string(
-    "django.utils.json.normalize_json" if TASKS_PACKAGE == "django.tasks" else "django_tasks.utils.normalize_json"
+    "django.utils.json.normalize_json"
+    if TASKS_PACKAGE == "django.tasks"
+    else "django_tasks.utils.normalize_json"
 )
 _MAX_PRIORITY: Final = 100
-_STATUSES: Final = {"active": "RUNNING", "completed": "SUCCESSFUL", "failed": "FAILED", "cancelled": "FAILED"}
+_STATUSES: Final = {
+    "active": "RUNNING",
+    "completed": "SUCCESSFUL",
+    "failed": "FAILED",
+    "cancelled": "FAILED",
+}
 _ATTEMPT_ERRORS: Final = {
     "timed_out": ("TimeoutError", "the attempt took longer than its attempt_timeout"),
     "stalled": ("anvilmq.errors.LeaseLost", "the worker stopped responding"),
@@ -58,9 +66,10 @@ class _Arguments(TypedDict):
 class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
     """Runs each task as a job that is named after the task's import path.
 
-    The backend's `OPTIONS` must contain `app`, the import path of an `Anvil` object. Set `outbox` to True, or to a
-    database alias, to enqueue tasks in the current transaction. Any other entries are passed to `Anvil.job` for every
-    task. `max_attempts` defaults to 1, because Django's tasks do not expect retries.
+    The backend's `OPTIONS` must contain `app`, the import path of an `Anvil` object. Set `outbox`
+    to True, or to a database alias, to enqueue tasks in the current transaction. Any other entries
+    are passed to `Anvil.job` for every task. `max_attempts` defaults to 1, because Django's tasks
+    do not expect retries.
     """
 
     supports_defer = True
@@ -72,7 +81,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         super().__init__(alias, params)
         self._job_options = {"max_attempts": 1, **self.options}
         if not (path := self._job_options.pop("app", None)):
-            raise ImproperlyConfigured(f'TASKS["{alias}"]["OPTIONS"]["app"] must be set, such as to "mysite.anvil.app"')
+            raise ImproperlyConfigured(
+                f'TASKS["{alias}"]["OPTIONS"]["app"] must be set, such as to "mysite.anvil.app"'
+            )
         self._app: Anvil = import_string(path)
         outbox = self._job_options.pop("outbox", False)
         self._database: str | None = DEFAULT_DB_ALIAS if outbox is True else outbox or None
@@ -108,7 +119,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         run_at = task.run_after and (
             task.run_after if timezone.is_aware(task.run_after) else task.run_after.astimezone()
         )
-        priority = _MAX_PRIORITY - int(task.priority)  # Django runs higher numbers first, and AnvilMQ lower ones.
+        priority = _MAX_PRIORITY - int(
+            task.priority
+        )  # Django runs higher numbers first, and AnvilMQ lower ones.
         if self._database:
             task_id = f"task-{current_ms(self._app):013}-{uuid.uuid4().hex}"
             spec = definition.spec(arguments, custom_id=task_id, priority=priority, run_at=run_at)
@@ -140,10 +153,15 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
             last_attempted_at=attempts[-1].started_at if attempts else None,
             finished_at=info.finished_at,
             errors=_errors_of(info),
-            worker_ids=[attempt.worker_id for attempt in attempts] + [info.worker_id] * (info.state == "completed"),
+            worker_ids=[attempt.worker_id for attempt in attempts]
+            + [info.worker_id] * (info.state == "completed"),
         )
         if info.state == "completed":
-            _update(result, started_at=result.started_at or info.started_at, last_attempted_at=info.started_at)
+            _update(
+                result,
+                started_at=result.started_at or info.started_at,
+                last_attempted_at=info.started_at,
+            )
             _update(result, _return_value=info.result)
         return result
 
@@ -152,7 +170,11 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         try:
             if _OUTBOX_ID.fullmatch(result_id):
                 queues = sorted(self.queues) or [queue.name for queue in self._app.queues_sync()]
-                jobs = (job for queue in queues for job in self._app.queue(queue).jobs_sync(custom_id=result_id))
+                jobs = (
+                    job
+                    for queue in queues
+                    for job in self._app.queue(queue).jobs_sync(custom_id=result_id)
+                )
                 job_id = next(jobs).id
             return self._app.ref("tasks", "task").handle(job_id).info_sync()
         except (errors.JobNotFound, errors.InvalidArgument, StopIteration) as error:
@@ -162,7 +184,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         if (task := self._load(job.queue, job.name)) is None:
             raise _exceptions.TaskResultDoesNotExist(result_id)
         return task.using(
-            queue_name=job.queue, priority=max(_MAX_PRIORITY - job.priority, -_MAX_PRIORITY), backend=self.alias
+            queue_name=job.queue,
+            priority=max(_MAX_PRIORITY - job.priority, -_MAX_PRIORITY),
+            backend=self.alias,
         )
 
     def _register(self, queue: str, name: str, task: Any = None) -> JobDef[_Arguments, Any]:
@@ -172,13 +196,19 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         if (definition := self._app.registry.get(queue, name)) is not None:
             return definition
         if task is not None:
-            handler.__module__ = task.func.__module__  # A child process imports this module to find the handler.
+            handler.__module__ = (
+                task.func.__module__
+            )  # A child process imports this module to find the handler.
             vars(handler)["task"] = task
-        return cast("JobDef[Any, Any]", self._app.job(queue=queue, name=name, **self._job_options)(handler))
+        return cast(
+            "JobDef[Any, Any]", self._app.job(queue=queue, name=name, **self._job_options)(handler)
+        )
 
     def _resolve(self, queue: str, name: str) -> JobDef[Any, Any] | None:
         """Supply a handler for a task that has not been imported yet. The handler imports it on its own thread."""
-        if (self.queues and queue not in self.queues) or not (name == ANY_NAME or _is_in_installed_app(name)):
+        if (self.queues and queue not in self.queues) or not (
+            name == ANY_NAME or _is_in_installed_app(name)
+        ):
             return None
         definition = copy.copy(self._register(min(self.queues or ["default"]), ANY_NAME))
         definition.queue, definition.name = queue, name
@@ -200,7 +230,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         """Run one attempt of a task, and send Django's signals."""
         if (task := self._load(job.queue, job.name)) is None:
             _log.warning("job_not_known: no task at %s, returning the job to the queue", job.name)
-            raise outcomes.Release("the worker has no handler for this job", delay=f"{UNKNOWN_DELAY_MS}ms")
+            raise outcomes.Release(
+                "the worker has no handler for this job", delay=f"{UNKNOWN_DELAY_MS}ms"
+            )
         result = self._running(task, job, arguments)
         _signals.task_started.send(type(self), task_result=result)
         context = [_base.TaskContext(task_result=result)] if task.takes_context else []
@@ -209,7 +241,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
             self._finish(result, "SUCCESSFUL", _return_value=value)
         return value
 
-    def _announce_failure(self, job: Job, arguments: _Arguments | None, error: BaseException) -> object:
+    def _announce_failure(
+        self, job: Job, arguments: _Arguments | None, error: BaseException
+    ) -> object:
         if arguments is not None and (task := self._load(job.queue, job.name)) is not None:
             described = error_reports.describe(error)
             try:
@@ -224,15 +258,24 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         started_at = datetime.now(UTC) - timedelta(seconds=max(0.0, elapsed_s))
         task_id = job.custom_id if _OUTBOX_ID.fullmatch(job.custom_id or "") else job.id
         times = {"started_at": started_at, "last_attempted_at": started_at}
-        # Django derives the attempt number from this list. A handler does not know the earlier workers.
-        return self._result(task, task_id or "", "RUNNING", arguments, **times, worker_ids=[""] * job.attempt)
+        # Django derives the attempt number from this list. A handler does not know the earlier
+        # workers.
+        return self._result(
+            task, task_id or "", "RUNNING", arguments, **times, worker_ids=[""] * job.attempt
+        )
 
     def _finish(self, result: Any, status: str, **fields: Any) -> None:
         _update(result, status=_base.TaskResultStatus(status), finished_at=timezone.now(), **fields)
         _signals.task_finished.send(type(self), task_result=result)
 
-    def _result(self, task: Any, job_id: str, status: str, arguments: _Arguments, **fields: Any) -> Any:
-        defaults: dict[str, Any] = {"started_at": None, "last_attempted_at": None, "finished_at": None}
+    def _result(
+        self, task: Any, job_id: str, status: str, arguments: _Arguments, **fields: Any
+    ) -> Any:
+        defaults: dict[str, Any] = {
+            "started_at": None,
+            "last_attempted_at": None,
+            "finished_at": None,
+        }
         defaults |= {
             "errors": [],
             "worker_ids": [],
@@ -240,7 +283,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
             "enqueued_at": _time_of(job_id),
             **arguments,
         }
-        return _base.TaskResult(task=task, id=job_id, status=_base.TaskResultStatus(status), **defaults | fields)
+        return _base.TaskResult(
+            task=task, id=job_id, status=_base.TaskResultStatus(status), **defaults | fields
+        )
 
 
 def _update(result: Any, **fields: Any) -> None:
@@ -267,17 +312,25 @@ def _errors_of(info: JobInfo[Any, Any]) -> list[Any]:
         if attempt.outcome in _ATTEMPT_ERRORS:
             failures.append(_task_error(*_ATTEMPT_ERRORS[attempt.outcome]))
         elif attempt.outcome == "failed" and attempt.error:
-            failures.append(_task_error(attempt.error.type, attempt.error.stack or attempt.error.message))
+            failures.append(
+                _task_error(attempt.error.type, attempt.error.stack or attempt.error.message)
+            )
     if info.state == "cancelled" or (info.state == "failed" and not failures):
         failures.append(
-            _task_error(f"anvilmq.errors.Job{info.state.title()}", f"the job ended as {info.finish_reason}")
+            _task_error(
+                f"anvilmq.errors.Job{info.state.title()}", f"the job ended as {info.finish_reason}"
+            )
         )
     return failures
 
 
 def _task_error(type_name: str, traceback: str) -> Any:
     """Describe an error with a class path that Django can import."""
-    paths = [f"{module.__name__}.{type_name}" for module in (builtins, outcomes) if hasattr(module, type_name)]
+    paths = [
+        f"{module.__name__}.{type_name}"
+        for module in (builtins, outcomes)
+        if hasattr(module, type_name)
+    ]
     # Django cannot import a class that is defined inside a function or another class.
     is_importable = re.fullmatch(r"([a-z_]\w*\.)+\w+", type_name)
     path = paths[0] if paths else type_name if is_importable else "builtins.Exception"

@@ -26,8 +26,8 @@ class OpenTelemetryMiddleware(Middleware):
     """Creates a span for each enqueue call and each attempt, and propagates the trace context in job headers.
 
     Args:
-        trace_mode: With "link", each attempt starts a new trace that links to the enqueue span. With "parent", attempts
-            are also children of the enqueue span, so they share its trace.
+        trace_mode: With "link", each attempt starts a new trace that links to the enqueue span.
+            With "parent", attempts are also children of the enqueue span, so they share its trace.
         tracer_provider: The provider to use. Defaults to the global provider.
 
     Raises:
@@ -35,7 +35,10 @@ class OpenTelemetryMiddleware(Middleware):
     """
 
     def __init__(
-        self, *, trace_mode: Literal["link", "parent"] = "link", tracer_provider: trace.TracerProvider | None = None
+        self,
+        *,
+        trace_mode: Literal["link", "parent"] = "link",
+        tracer_provider: trace.TracerProvider | None = None,
     ) -> None:
         if trace_mode not in {"link", "parent"}:
             raise ValueError(f'trace_mode must be "link" or "parent", got {trace_mode!r}')
@@ -50,16 +53,21 @@ class OpenTelemetryMiddleware(Middleware):
             "messaging.batch.message_count": len(call.jobs) if len(call.jobs) > 1 else None,
             "anvilmq.job.name": _only({job.name for job in call.jobs}),
         }
-        with self._span(call.operation, _only({job.queue for job in call.jobs}), SpanKind.PRODUCER, attributes) as span:
+        with self._span(
+            call.operation, _only({job.queue for job in call.jobs}), SpanKind.PRODUCER, attributes
+        ) as span:
             headers: dict[str, str] = {}
             propagate.inject(headers)
-            # The broker requires lowercase names, but some propagators, such as AWS X-Ray, use mixed case.
+            # The broker requires lowercase names, but some propagators, such as AWS X-Ray, use
+            # mixed case.
             headers = {name.lower(): value for name, value in headers.items()}
             if len(baggage := headers.pop("baggage", "")) > _MAX_BAGGAGE_BYTES:
-                # Baggage from an incoming request must not push the job over the broker's header limit.
+                # Baggage from an incoming request must not push the job over the broker's header
+                # limit.
                 span.add_event("anvilmq.baggage_dropped")
             else:
-                # Members that other middleware has just set are newer than any that this job inherited.
+                # Members that other middleware has just set are newer than any that this job
+                # inherited.
                 own = call.headers.get("baggage", "")
                 call.add_baggage(f"{baggage},{own}")
             call.headers.update(headers)
@@ -78,7 +86,8 @@ class OpenTelemetryMiddleware(Middleware):
                 yield
             except (Release, AwaitChildren) as outcome:
                 span.set_attribute(
-                    "anvilmq.outcome", "released" if isinstance(outcome, Release) else "waiting_children"
+                    "anvilmq.outcome",
+                    "released" if isinstance(outcome, Release) else "waiting_children",
                 )
                 raise
             except BaseException as error:
@@ -92,7 +101,9 @@ class OpenTelemetryMiddleware(Middleware):
             span.set_attribute("anvilmq.outcome", "completed")
 
     def attempt_killed(self, job: Job, error: Exception) -> None:
-        elapsed = timedelta(seconds=job._attempt.definition.app.client.clock.monotonic() - job._attempt.started_at)  # noqa: SLF001
+        attempt = job._attempt  # noqa: SLF001
+        clock = attempt.definition.app.client.clock
+        elapsed = timedelta(seconds=clock.monotonic() - attempt.started_at)
         with self._attempt_span(job, datetime.now(UTC) - elapsed) as span:
             _record_failure(span, job, error)
 
@@ -102,7 +113,9 @@ class OpenTelemetryMiddleware(Middleware):
 
     def flush(self) -> None:
         # Only the SDK's provider buffers spans. The API's default provider has no such method.
-        if force_flush := getattr(self._provider or trace.get_tracer_provider(), "force_flush", None):
+        if force_flush := getattr(
+            self._provider or trace.get_tracer_provider(), "force_flush", None
+        ):
             force_flush()
 
     @contextlib.contextmanager
@@ -126,7 +139,9 @@ class OpenTelemetryMiddleware(Middleware):
         with contextlib.ExitStack() as stack:
             stack.callback(context.detach, context.attach(received))
             start_ns = round(started_at.timestamp() * 1e9)
-            yield stack.enter_context(self._span("process", job.queue, SpanKind.CONSUMER, attributes, links, start_ns))
+            yield stack.enter_context(
+                self._span("process", job.queue, SpanKind.CONSUMER, attributes, links, start_ns)
+            )
 
     def _span(
         self,

@@ -32,7 +32,8 @@ class SentryMiddleware(Middleware):
     Add it before other middleware, so that it also sees their exceptions.
 
     Args:
-        every_attempt: Also report attempts that will be retried. By default, only permanent failures are reported.
+        every_attempt: Also report attempts that will be retried. By default, only permanent
+            failures are reported.
     """
 
     def __init__(self, *, every_attempt: bool = False) -> None:
@@ -43,7 +44,10 @@ class SentryMiddleware(Middleware):
     def enqueue(self, call: Enqueue) -> Iterator[None]:
         if trace := sentry_sdk.get_traceparent():
             baggage = sentry_sdk.get_baggage() or ""
-            members = [_TRACE_MEMBER + trace, *(baggage.split(",") if len(baggage) < _MAX_BAGGAGE_CHARS else ())]
+            members = [
+                _TRACE_MEMBER + trace,
+                *(baggage.split(",") if len(baggage) < _MAX_BAGGAGE_CHARS else ()),
+            ]
             call.add_baggage(",".join(members))
         yield
 
@@ -80,7 +84,10 @@ class SentryMiddleware(Middleware):
         """Capture the attempt's failure if it should be reported, and return whether there was one."""
         if job.cause is Cause.ATTEMPT_TIMEOUT:
             timeout = TimeoutError(f"{job.queue}/{job.name} took longer than its attempt_timeout")
-            error, is_final = timeout.with_traceback(getattr(error, "__traceback__", None)), job.is_last
+            error, is_final = (
+                timeout.with_traceback(getattr(error, "__traceback__", None)),
+                job.is_last,
+            )
         elif error is None:
             return False
         else:
@@ -98,9 +105,14 @@ def _scope_for(job: Job) -> Iterator[None]:
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
         scope.set_transaction_name(job.name)
-        scope.set_tags({"anvilmq.queue": job.queue, "anvilmq.job": job.name, "anvilmq.job_id": job.id})
+        scope.set_tags(
+            {"anvilmq.queue": job.queue, "anvilmq.job": job.name, "anvilmq.job_id": job.id}
+        )
         details = ("id", "attempt", "max_attempts", "group_id", "flow_id", "scheduler")
-        scope.set_context("anvilmq", {name: value for name in details if (value := getattr(job, name)) is not None})
+        scope.set_context(
+            "anvilmq",
+            {name: value for name in details if (value := getattr(job, name)) is not None},
+        )
         attributes = {
             "messaging.system": "anvilmq",
             "messaging.destination.name": job.queue,
@@ -112,7 +124,9 @@ def _scope_for(job: Job) -> Iterator[None]:
 
 def _trace_headers(job: Job) -> dict[str, str]:
     members = job.headers.get("baggage", "").split(",")
-    traces = [member.removeprefix(_TRACE_MEMBER) for member in members if member.startswith(_TRACE_MEMBER)]
+    traces = [
+        member.removeprefix(_TRACE_MEMBER) for member in members if member.startswith(_TRACE_MEMBER)
+    ]
     baggage = ",".join(member for member in members if member.startswith("sentry-"))
     return {"sentry-trace": traces[0], "baggage": baggage} if traces else {}
 
@@ -124,13 +138,17 @@ def _trace(headers: Mapping[str, str], name: str, attributes: Mapping[str, str])
     sdk.get_isolation_scope().set_new_propagation_context()
     if hasattr(sdk, "start_transaction"):  # Version 3 replaced transactions with spans.
         transaction = sdk.continue_trace(dict(headers), op=_OPERATION, name=name, source="task")
-        with sdk.start_transaction(transaction, **({"sampled": False} if headers is _UNSAMPLED else {})):
+        with sdk.start_transaction(
+            transaction, **({"sampled": False} if headers is _UNSAMPLED else {})
+        ):
             for key, value in attributes.items():
                 transaction.set_data(key, value)
             yield
     else:
         sdk.continue_trace(dict(headers))
-        with sdk.start_span(name=name, attributes={"sentry.op": _OPERATION, **attributes}, parent_span=None):
+        with sdk.start_span(
+            name=name, attributes={"sentry.op": _OPERATION, **attributes}, parent_span=None
+        ):
             yield
 
 

@@ -79,7 +79,9 @@ class Outbox:
             The relay, whose `flush` method tests can call.
         """
         if not isinstance(engine, sa.Engine):
-            raise TypeError(f"engine must come from sqlalchemy.create_engine, got {type(engine).__name__}")
+            raise TypeError(
+                f"engine must come from sqlalchemy.create_engine, got {type(engine).__name__}"
+            )
         relay = outbox.Relay(app, _Table(self.table, engine), poll_interval)
         app.relays.append(relay)
         return relay
@@ -90,10 +92,14 @@ class _Table:
         self._table = table
         self._engine = engine
 
-    def fetch_new(self, limit: int, *, except_queues: Collection[str] = (), newest: bool = False) -> list[outbox.Row]:
+    def fetch_new(
+        self, limit: int, *, except_queues: Collection[str] = (), newest: bool = False
+    ) -> list[outbox.Row]:
         row = self._table.c
         others = [row.queue.not_in(except_queues)] if except_queues else []
-        return self._fetch(limit, [row.retry_at_ms == 0, *others], [row.id.desc() if newest else row.id])
+        return self._fetch(
+            limit, [row.retry_at_ms == 0, *others], [row.id.desc() if newest else row.id]
+        )
 
     def fetch_due(self, limit: int, now_ms: int) -> list[outbox.Row]:
         row = self._table.c
@@ -101,15 +107,24 @@ class _Table:
 
     def find_earlier(self, rows: Sequence[outbox.Row]) -> dict[str, tuple[int, int]]:
         other, ids = self._table.c, [row.id for row in rows]
-        query = sa.select(other.lane, sa.func.min(other.id), sa.func.max(other.retry_at_ms)).group_by(other.lane)
-        query = query.where(other.id < max(ids), other.lane.in_({row.lane for row in rows}), other.id.not_in(ids))
+        query = sa.select(
+            other.lane, sa.func.min(other.id), sa.func.max(other.retry_at_ms)
+        ).group_by(other.lane)
+        query = query.where(
+            other.id < max(ids), other.lane.in_({row.lane for row in rows}), other.id.not_in(ids)
+        )
         with self._engine.connect() as connection:
-            return {lane: (first_id, retry_at_ms) for lane, first_id, retry_at_ms in connection.execute(query)}
+            return {
+                lane: (first_id, retry_at_ms)
+                for lane, first_id, retry_at_ms in connection.execute(query)
+            }
 
     def measure(self) -> tuple[int, int, outbox.Row | None]:
         row = self._table.c
         with self._engine.connect() as connection:
-            counts = connection.execute(sa.select(sa.func.count(), sa.func.count(sa.func.nullif(row.retry_at_ms, 0))))
+            counts = connection.execute(
+                sa.select(sa.func.count(), sa.func.count(sa.func.nullif(row.retry_at_ms, 0)))
+            )
             total, postponed = counts.one()
         return total, postponed, next(iter(self._fetch(1, [], [row.id])), None)
 
@@ -119,9 +134,16 @@ class _Table:
     def postpone(self, ids: Sequence[int], error: str, retry_at_ms: int) -> None:
         self._change(self._table.update().values(error=error, retry_at_ms=retry_at_ms), ids)
 
-    def _fetch(self, limit: int, conditions: Sequence[Any], order: Sequence[Any]) -> list[outbox.Row]:
+    def _fetch(
+        self, limit: int, conditions: Sequence[Any], order: Sequence[Any]
+    ) -> list[outbox.Row]:
         row = self._table.c
-        query = sa.select(row.id, row.lane, row.job, row.queue).where(*conditions).order_by(*order).limit(limit)
+        query = (
+            sa.select(row.id, row.lane, row.job, row.queue)
+            .where(*conditions)
+            .order_by(*order)
+            .limit(limit)
+        )
         with self._engine.connect() as connection:
             return list(map(outbox.Row._make, connection.execute(query)))
 
@@ -129,8 +151,11 @@ class _Table:
         key = self._table.c.id
         with self._engine.begin() as connection:
             if connection.dialect.name in ("mysql", "mariadb"):
-                # For a list of keys, InnoDB may scan the table and wait for the rows of open transactions.
-                connection.execute(statement.where(key == sa.bindparam("key")), [{"key": row_id} for row_id in ids])
+                # For a list of keys, InnoDB may scan the table and wait for the rows of open
+                # transactions.
+                connection.execute(
+                    statement.where(key == sa.bindparam("key")), [{"key": row_id} for row_id in ids]
+                )
             else:
                 connection.execute(statement.where(key.in_(ids)))
 
@@ -138,11 +163,13 @@ class _Table:
         """The engine's pool replaces broken connections by itself."""
 
 
-def add_on_commit(session: Any, job: JobRef[A, Any], args: A, **options: Unpack[AddOptions]) -> None:
+def add_on_commit(
+    session: Any, job: JobRef[A, Any], args: A, **options: Unpack[AddOptions]
+) -> None:
     """Add a job when the session commits. If its transaction or savepoint rolls back, no job is added.
 
-    The payload is encoded during this call. An error from the broker is raised by `commit`, after the data has been
-    committed. Use `Outbox` if the job must not be lost in that case.
+    The payload is encoded during this call. An error from the broker is raised by `commit`, after
+    the data has been committed. Use `Outbox` if the job must not be lost in that case.
 
     Args:
         session: A `Session`, `AsyncSession` or `scoped_session`.
@@ -151,7 +178,11 @@ def add_on_commit(session: Any, job: JobRef[A, Any], args: A, **options: Unpack[
         **options: Options for this job. See `AddOptions`.
     """
     add = job._add_later(args, options)  # noqa: SLF001
-    session = session() if isinstance(session, scoped_session) else getattr(session, "sync_session", session)
+    session = (
+        session()
+        if isinstance(session, scoped_session)
+        else getattr(session, "sync_session", session)
+    )
     if _PENDING not in session.info:
         session.info[_PENDING] = _PendingAdds(session)
     transaction = session.get_nested_transaction() or session.get_transaction() or session.begin()
@@ -172,7 +203,11 @@ class _PendingAdds:
         self._committed = not session.in_nested_transaction()
 
     def _after_rollback(self, _session: Session, rolled_back: SessionTransaction) -> None:
-        self.adds = [(transaction, add) for transaction, add in self.adds if rolled_back not in _ancestry(transaction)]
+        self.adds = [
+            (transaction, add)
+            for transaction, add in self.adds
+            if rolled_back not in _ancestry(transaction)
+        ]
 
     def _after_end(self, _session: Session, transaction: SessionTransaction) -> None:
         # An exception here leaves the session usable, whereas one from `after_commit` would not.

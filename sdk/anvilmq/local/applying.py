@@ -11,7 +11,10 @@ from anvilmq.local import steps
 from anvilmq.local.bundle import Bundle, Resource
 from anvilmq.manifests import definitions, field_paths, resources
 from anvilmq.manifests.resources import FLOW_TEMPLATE, QUEUE
-from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
+from anvilmq_proto.v1.flow_template_service_pb2 import (
+    RunFlowTemplateRequest,
+    UpsertFlowTemplateRequest,
+)
 from anvilmq_proto.v1.scheduler_service_pb2 import UpsertSchedulerRequest
 
 
@@ -30,7 +33,9 @@ async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None 
             await admin.apply_queue(definitions.queue(queue.name, queue.spec))
     # Store each nested template before the templates that run it.
     for template in _inner_first(bundle, templates):
-        request = UpsertFlowTemplateRequest(template=definitions.template(template.name, template.spec))
+        request = UpsertFlowTemplateRequest(
+            template=definitions.template(template.name, template.spec)
+        )
         with blamed_on(template):
             await admin.upsert_flow_template(request)
 
@@ -85,14 +90,17 @@ def _inner_first(bundle: Bundle, templates: Sequence[Resource]) -> list[Resource
 def blamed_on(resource: Resource) -> Iterator[None]:
     """Turn the broker's rejection of a call in the block into a ManifestError about this resource.
 
-    The error names the resource's file, and uses the manifest's field names instead of the request's.
+    The error names the resource's file, and uses the manifest's field names instead of the
+    request's.
     """
     try:
         yield
     except errors.Unavailable:
         raise  # An unreachable broker is not the resource's fault.
     except errors.CallError as error:
-        problems = [f"{field}: {_without_field(field, text)}" for field, text in error.fields.items()]
+        problems = [
+            f"{field}: {_without_field(field, text)}" for field, text in error.fields.items()
+        ]
         message = "; ".join(problems) if problems else error.message
         # The request's parameters_json field is called spec.params in a manifest.
         message = message.replace("parameters_json: ", "spec.params: ", 1)

@@ -60,14 +60,18 @@ class Bundle:
         """Add the documents of a file. Raises ManifestError."""
         for position, document in enumerate(parsing.parse(data, source), start=1):
             if not isinstance(document, dict) or not isinstance(document.get("kind"), str):
-                raise ManifestError(f"{source}: document {position}: kind: is required; {_kind_remedy(document)}")
+                raise ManifestError(
+                    f"{source}: document {position}: kind: is required; {_kind_remedy(document)}"
+                )
             if not _is_used(document):
                 self.skipped[document["kind"]] += 1
                 continue
             resource = _read(document, source)
             earlier = self.find(resource.kind, resource.name)
             if earlier is not None:
-                raise resource.error(f"metadata.name: {earlier.source} already has this resource; remove one of them")
+                raise resource.error(
+                    f"metadata.name: {earlier.source} already has this resource; remove one of them"
+                )
             self._resources[resource.kind, resource.name] = resource
 
     def find(self, kind: str, name: str) -> Resource | None:
@@ -110,16 +114,21 @@ def files_in(path: Path) -> Iterator[Path]:
         return
     files = sorted(file for file in path.iterdir() if file.suffix in _EXTENSIONS and file.is_file())
     if any(file.stem == "kustomization" for file in files):
-        raise ManifestError(f"{path}: has a kustomization; pass the output of `kustomize build` instead")
+        raise ManifestError(
+            f"{path}: has a kustomization; pass the output of `kustomize build` instead"
+        )
     if not files:
-        raise ManifestError(f"{path}: has no YAML or JSON files; name the directory that holds them")
+        raise ManifestError(
+            f"{path}: has no YAML or JSON files; name the directory that holds them"
+        )
     yield from files
 
 
 def _kind_remedy(document: Any) -> str:
     """Return advice for the error about a document that has no `kind`.
 
-    If its fields look like the spec of a template or a scheduler, the advice says how to wrap it in that resource.
+    If its fields look like the spec of a template or a scheduler, the advice says how to wrap it in
+    that resource.
     """
     fields = document if isinstance(document, dict) else {}
     if "steps" in fields or "nodes" in fields:
@@ -142,8 +151,8 @@ def _is_used(document: Mapping[str, Any]) -> bool:
         return True
     if group == resources.GROUP:
         return bool(kind != resources.BROKER)
-    # A group with a dot belongs to another project that has a kind of the same name. Without one, the apiVersion is
-    # probably a mistake, so the document is kept for `_check_header` to reject.
+    # A group with a dot belongs to another project that has a kind of the same name. Without one,
+    # the apiVersion is probably a mistake, so the document is kept for `_check_header` to reject.
     return kind in _OWN_KINDS and "." not in group
 
 
@@ -182,11 +191,17 @@ def _check_header(document: Mapping[str, Any], name: str) -> None:
         raise ManifestError(f"apiVersion: must be {version}")
     max_length = 253 if is_core or kind == QUEUE else 63
     if not _NAME.fullmatch(name) or len(name) > max_length:
-        raise ManifestError(f"metadata.name: must have up to {max_length} lower-case letters, digits, dashes and dots")
+        raise ManifestError(
+            f"metadata.name: must have up to {max_length} lower-case letters, digits, dashes and dots"
+        )
     if kind == SECRET and not all(str(field).isalpha() for field in document):
-        # Valid top-level fields have only letters. Any other may be a misplaced secret, so the error must not name it.
+        # Valid top-level fields have only letters. Any other may be a misplaced secret, so the
+        # error must not name it.
         raise ManifestError("has an unknown field; indent its values under stringData")
-    contents = {SECRET: ("data", "stringData", "type", "immutable"), CONFIG_MAP: ("data", "binaryData", "immutable")}
+    contents = {
+        SECRET: ("data", "stringData", "type", "immutable"),
+        CONFIG_MAP: ("data", "binaryData", "immutable"),
+    }
     content_fields = contents.get(kind, ("spec", "status"))
     validation.reject_unknown(document, ("apiVersion", "kind", "metadata", *content_fields))
 
@@ -251,7 +266,9 @@ def _data(document: Mapping[str, Any]) -> dict[str, bytes]:
             try:
                 values[key] = (text or "").encode()
             except UnicodeEncodeError:
-                raise ManifestError(f"{field}.{key}: is not valid Unicode; correct its escapes") from None
+                raise ManifestError(
+                    f"{field}.{key}: is not valid Unicode; correct its escapes"
+                ) from None
             if field == encoded_field:
                 values[key] = _from_base64(values[key], f"{field}.{key}", text_field)
     return values
@@ -262,4 +279,6 @@ def _from_base64(data: bytes, path: str, text_field: str) -> bytes:
     try:
         return base64.b64decode(re.sub(rb"[\r\n]", b"", data), validate=True)
     except binascii.Error:
-        raise ManifestError(f"{path}: is not valid base64; encode it, or put the text in {text_field}") from None
+        raise ManifestError(
+            f"{path}: is not valid base64; encode it, or put the text in {text_field}"
+        ) from None

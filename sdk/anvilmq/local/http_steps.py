@@ -21,7 +21,9 @@ def secret_url(request: Http, bundle: Bundle) -> str | None:
         url = kubelet.data_of(bundle, SECRET, name).get("url", b"").decode("utf-8-sig").strip()
         request_parts.check_url(url)
     except ValueError:
-        raise kubelet.Unresolved(f"Secret {name} must have an HTTP or HTTPS URL as its key url") from None
+        raise kubelet.Unresolved(
+            f"Secret {name} must have an HTTP or HTTPS URL as its key url"
+        ) from None
     return url
 
 
@@ -42,7 +44,8 @@ def headers(request: Http, bundle: Bundle) -> dict[str, str]:
 def describe(request: Http, job: Job, payload: bytes, bundle: Bundle) -> StubRequest:
     """Return the request that a stubbed step would have sent.
 
-    A stub needs no Secrets, so the manifest's own URL or headers are used if a Secret is missing or invalid.
+    A stub needs no Secrets, so the manifest's own URL or headers are used if a Secret is missing or
+    invalid.
     """
     url = request.url
     own_headers = request.headers
@@ -51,4 +54,6 @@ def describe(request: Http, job: Job, payload: bytes, bundle: Bundle) -> StubReq
     with contextlib.suppress(kubelet.Unresolved):
         own_headers = headers(request, bundle)
     all_headers = request_parts.headers_for(job, request.method, own_headers)
-    return StubRequest(request.method, url, all_headers, request_parts.body_for(job, request.method, payload))
+    return StubRequest(
+        request.method, url, all_headers, request_parts.body_for(job, request.method, payload)
+    )

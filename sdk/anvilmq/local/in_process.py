@@ -21,8 +21,11 @@ class Broker:
     def __init__(self, transport: Loopback) -> None:
         self.admin = Admin(transport)
         # The address is a placeholder, because every call goes through the in-memory transport.
-        self.client = Client(settings.Settings(address="local:1"), InlineIo(SystemClock()), lambda: transport)
-        # Keep this client when the user's code closes its app, which could otherwise reconnect to a real broker.
+        self.client = Client(
+            settings.Settings(address="local:1"), InlineIo(SystemClock()), lambda: transport
+        )
+        # Keep this client when the user's code closes its app, which could otherwise reconnect to a
+        # real broker.
         self.client.outlives_app = True
 
     def connect(self, app: Anvil) -> None:

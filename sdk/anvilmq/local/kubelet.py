@@ -44,11 +44,13 @@ def variable_names(text: str) -> list[str]:
     return [match[1] for match in _VARIABLE.finditer(text) if match[0] != "$$"]
 
 
-def variables(pod: Fields, container: Fields, bundle: Bundle, *, is_stubbed: bool = False) -> dict[str, str]:
+def variables(
+    pod: Fields, container: Fields, bundle: Bundle, *, is_stubbed: bool = False
+) -> dict[str, str]:
     """Return a container's environment variables.
 
-    An entry that cannot be resolved, such as one from a missing Secret, raises Unresolved. If `is_stubbed` is set, it
-    is skipped instead.
+    An entry that cannot be resolved, such as one from a missing Secret, raises Unresolved. If
+    `is_stubbed` is set, it is skipped instead.
     """
     values: dict[str, str] = {}
     for item in (*container.get("envFrom", ()), *container.get("env", ())):
@@ -75,8 +77,12 @@ def _variables_from(
         else:
             kind = CONFIG_MAP
             source = item.get("configMapRef", {})
-        entries = data_of(bundle, kind, source.get("name", ""), is_optional=source.get("optional", False))
-        return {item.get("prefix", "") + key: _as_text(value, key) for key, value in entries.items()}
+        entries = data_of(
+            bundle, kind, source.get("name", ""), is_optional=source.get("optional", False)
+        )
+        return {
+            item.get("prefix", "") + key: _as_text(value, key) for key, value in entries.items()
+        }
     name = item["name"]
     value_from = item.get("valueFrom")
     if value_from is None:
@@ -84,7 +90,13 @@ def _variables_from(
     for kind, field in ((SECRET, "secretKeyRef"), (CONFIG_MAP, "configMapKeyRef")):
         if field in value_from:
             source = value_from[field]
-            value = _entry(bundle, kind, source.get("name", ""), source.get("key", ""), source.get("optional", False))
+            value = _entry(
+                bundle,
+                kind,
+                source.get("name", ""),
+                source.get("key", ""),
+                source.get("optional", False),
+            )
             return {} if value is None else {name: _as_text(value, name)}
     return {name: _downward_value(value_from, pod, container)}
 
@@ -109,7 +121,10 @@ def files(volume: Fields, pod: Fields, bundle: Bundle) -> dict[str, File] | None
     is_optional = source.get("optional", False)
     mode = source.get("defaultMode", _DEFAULT_MODE)
     if not source.get("items"):
-        return {key: File(value, mode) for key, value in data_of(bundle, kind, name, is_optional=is_optional).items()}
+        return {
+            key: File(value, mode)
+            for key, value in data_of(bundle, kind, name, is_optional=is_optional).items()
+        }
     selected = {}
     for item in source["items"]:
         content = _entry(bundle, kind, name, item.get("key", ""), is_optional)
@@ -118,14 +133,18 @@ def files(volume: Fields, pod: Fields, bundle: Bundle) -> dict[str, File] | None
     return selected
 
 
-def data_of(bundle: Bundle, kind: str, name: str, *, is_optional: bool = False) -> Mapping[str, bytes]:
+def data_of(
+    bundle: Bundle, kind: str, name: str, *, is_optional: bool = False
+) -> Mapping[str, bytes]:
     """Return the entries of a Secret or a ConfigMap. Raises Unresolved."""
     resource = bundle.find(kind, name)
     if resource is not None:
         return resource.spec
     if is_optional:
         return {}
-    raise Unresolved(f"the input has no {kind} named {name!r}; add a file that defines it, or stub the step")
+    raise Unresolved(
+        f"the input has no {kind} named {name!r}; add a file that defines it, or stub the step"
+    )
 
 
 def _entry(bundle: Bundle, kind: str, name: str, key: str, is_optional: bool) -> bytes | None:
@@ -143,7 +162,9 @@ def _as_text(value: bytes, name: str) -> str:
             return value.decode()
     except UnicodeDecodeError:
         pass
-    raise Unresolved(f"the value of {name} is binary, which a variable cannot hold; mount it as a file")
+    raise Unresolved(
+        f"the value of {name} is binary, which a variable cannot hold; mount it as a file"
+    )
 
 
 def _downward_files(source: Fields, pod: Fields) -> dict[str, File]:
@@ -169,7 +190,9 @@ def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
         return str(labels_or_annotations.get(match[2], ""))
     field = path.removeprefix("metadata.")
     if path in ("metadata.labels", "metadata.annotations"):
-        return "\n".join(f"{key}={_quoted(value)}" for key, value in sorted(metadata.get(field, {}).items()))
+        return "\n".join(
+            f"{key}={_quoted(value)}" for key, value in sorted(metadata.get(field, {}).items())
+        )
     if path in ("metadata.name", "metadata.namespace", "metadata.uid"):
         return str(metadata.get(field, ""))
     if path == "spec.serviceAccountName":
@@ -183,17 +206,22 @@ def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
 
 def _quoted(value: str) -> str:
     """Escape and quote the value of a label or an annotation for a `key="value"` line of a downward API file."""
-    escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("\t", "\\t")
+    escaped = (
+        value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("\t", "\\t")
+    )
     return f'"{escaped}"'
 
 
 def _resource_value(reference: Fields, pod: Fields, container: Fields) -> str:
     """Return the limit or request that a resourceFieldRef such as `limits.memory` selects, in units of its divisor.
 
-    It reads the container that the reference names, or else `container`. Raises Unresolved for an unset limit.
+    It reads the container that the reference names, or else `container`. Raises Unresolved for an
+    unset limit.
     """
     name = reference.get("containerName")
-    container = next((one for _, one in pod_checks.containers(pod) if one["name"] == name), container)
+    container = next(
+        (one for _, one in pod_checks.containers(pod) if one["name"] == name), container
+    )
     resources = container.get("resources", {})
     bound, _, resource = reference.get("resource", "").partition(".")
     quantity = resources.get("limits", {}).get(resource)
@@ -201,8 +229,11 @@ def _resource_value(reference: Fields, pod: Fields, container: Fields) -> str:
         # As in Kubernetes, an unset request defaults to the limit, or to 0 without one.
         quantity = resources.get("requests", {}).get(resource, quantity or 0)
     if quantity is None:
-        raise Unresolved(f"resourceFieldRef reads {bound}.{resource}, which is not set; set it, or stub the step")
+        raise Unresolved(
+            f"resourceFieldRef reads {bound}.{resource}, which is not set; set it, or stub the step"
+        )
     if "$(" in str(quantity):
-        # This is a check before the run, so a reference such as `$(params.memory)` has no number to convert yet.
+        # This is a check before the run, so a reference such as `$(params.memory)` has no number to
+        # convert yet.
         return str(quantity)
     return str(pod_checks.amount(quantity, reference.get("divisor") or 1))

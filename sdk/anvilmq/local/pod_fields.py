@@ -71,7 +71,9 @@ def _walk(value: Any, schema_path: str, path: str) -> Iterator[Unapplied]:
         path: The value's location for messages, such as `spec.volumes[cache]`.
     """
     if schema_path in _CONTAINERS:
-        schema_path = "container"  # Init containers and ordinary ones share their entries in the tables.
+        schema_path = (
+            "container"  # Init containers and ordinary ones share their entries in the tables.
+        )
     if isinstance(value, list):
         for index, item in enumerate(value):
             if isinstance(item, dict):

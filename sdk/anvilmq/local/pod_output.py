@@ -28,7 +28,8 @@ class ContainerLog:
         self.last_line: bytes | None = None
         self._writer = writer
         self._prefix = prefix.encode()
-        # The last line can be the job's result. Keep one byte more than a result may have, to detect an oversized one.
+        # The last line can be the job's result. Keep one byte more than a result may have, to
+        # detect an oversized one.
         self._splitter = output.LineSplitter(MAX_RESULT_BYTES + 1)
         self._recent_line_lengths: deque[int] = deque(maxlen=results.TAIL_LINES)
         self._tail: deque[bytes] = deque(maxlen=_FALLBACK_LINES)
@@ -46,8 +47,9 @@ class ContainerLog:
     def longest_earlier(self) -> int:
         """The length of the longest recent line, excluding the last one.
 
-        A container runtime splits long lines into chunks. If an earlier line is as long as a chunk, the last line may
-        be only the end of a longer one, and so cannot be trusted as the job's result.
+        A container runtime splits long lines into chunks. If an earlier line is as long as a chunk,
+        the last line may be only the end of a longer one, and so cannot be trusted as the job's
+        result.
         """
         return max(list(self._recent_line_lengths)[:-1], default=0)
 
@@ -84,7 +86,8 @@ class PodOutput:
 
     def terminated(self, container: str, exit_code: int, message: bytes, reason: str = "") -> None:
         """Record the end of a container. Its message is cut as the kubelet cuts it."""
-        # The kubelet reads the end of the file, and then truncates that to the container's share of the pod's limit.
+        # The kubelet reads the end of the file, and then truncates that to the container's share of
+        # the pod's limit.
         message = message[-MAX_MESSAGE_BYTES:]
         message = message[: pod_status.message_limit(self.pod)]
         if not reason:
@@ -99,14 +102,19 @@ class PodOutput:
     def result(self, handler: Handler) -> object:
         """Return the result of a pod that has ended. Raises HandlerFailed if a container failed.
 
-        The step's resultFrom setting selects the main container's termination message or the last line of its log. If
-        that is unusable, the job still succeeds, and its result is marked as unavailable.
+        The step's resultFrom setting selects the main container's termination message or the last
+        line of its log. If that is unusable, the job still succeeds, and its result is marked as
+        unavailable.
         """
         has_failed = any(status["state"]["terminated"]["exitCode"] for status in self._statuses)
-        status = {"phase": "Failed" if has_failed else "Succeeded", "containerStatuses": self._statuses}
+        status = {
+            "phase": "Failed" if has_failed else "Succeeded",
+            "containerStatuses": self._statuses,
+        }
         pod = {**self.pod, "status": status}
         if has_failed:
-            # The last line that any container logged explains an exit that left no termination message.
+            # The last line that any container logged explains an exit that left no termination
+            # message.
             raise pod_status.failure([pod]).as_error(handler, self._writer.last_line)
         container = pod_status.main_containers(pod)[0]
         source = pod["metadata"]["labels"].get(RESULT_FROM)
@@ -138,7 +146,9 @@ class PodOutput:
         elif source == "LastLineText":
             text = "" if result is None else result
             if not isinstance(text, str) or "\n" in text:
-                raise TypeError("the step has resultFrom: LastLineText, so its result must be one line of text")
+                raise TypeError(
+                    "the step has resultFrom: LastLineText, so its result must be one line of text"
+                )
             self.logs[container].feed(f"{text}\n".encode())
         elif source == "LastLine":
             self.logs[container].feed(msgspec.json.encode(result) + b"\n")
@@ -160,7 +170,9 @@ def _as_fields(result: object) -> bytes:
     # The round trip turns a dataclass or a struct into a dict.
     fields = msgspec.json.decode(msgspec.json.encode(result))
     if not isinstance(fields, dict):
-        raise TypeError('the step has resultFrom: Fields, so its result must be an object, such as {"rows": 3}')
+        raise TypeError(
+            'the step has resultFrom: Fields, so its result must be an object, such as {"rows": 3}'
+        )
     lines = []
     for name, value in fields.items():
         if isinstance(value, str) and value.isprintable():

@@ -69,7 +69,9 @@ def pod_problems(pod: Fields, bundle: Bundle, host_volumes: Collection[str]) -> 
 
 def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundle) -> Iterator[str]:
     """Yield the unsupported settings of the container at `path`, and the variables that cannot be resolved."""
-    is_sidecar = path.startswith("spec.initContainers") and container.get("restartPolicy") == "Always"
+    is_sidecar = (
+        path.startswith("spec.initContainers") and container.get("restartPolicy") == "Always"
+    )
     if not is_sidecar:
         if container.get("restartPolicy", "Never") != "Never":
             yield f"{path}.restartPolicy: a local run restarts no container; remove it, or stub the step"
@@ -94,4 +96,6 @@ def _depends_on_run_time_values(value: Fields) -> bool:
 def ignored_fields(handlers: Iterable[DefinedHandler]) -> list[str]:
     """Return the names of the fields that the pods set and a local run ignores."""
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
-    return sorted({field.name for pod in pods for field in pod_fields.unapplied(pod) if not field.is_refused})
+    return sorted(
+        {field.name for pod in pods for field in pod_fields.unapplied(pod) if not field.is_refused}
+    )

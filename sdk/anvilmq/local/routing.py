@@ -20,10 +20,13 @@ CONCURRENCY: Final = 100
 """The number of jobs that run at once, which is the default of a cluster's runner for each queue."""
 
 
-def define_handlers(app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]) -> None:
+def define_handlers(
+    app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]
+) -> None:
     """Register a handler on `app` for each queue and job name, which passes its jobs to the runner.
 
-    A value of None means that the manifests define no pod or request for the job, so it needs a stub.
+    A value of None means that the manifests define no pod or request for the job, so it needs a
+    stub.
     """
     for (queue, name), defined in handlers.items():
         options: dict[str, Any] = {}
@@ -37,7 +40,10 @@ def define_handlers(app: Anvil, runner: Runner, handlers: Mapping[Target, Define
 def pools(app: Anvil, concurrency: int) -> list[Pool]:
     """Return worker pools that together serve all the app's queues, with at most MAX_QUEUES in each."""
     queues = tuple(dict.fromkeys(job.queue for job in app.registry))
-    return [Pool(queues[first : first + MAX_QUEUES], concurrency) for first in range(0, len(queues), MAX_QUEUES)]
+    return [
+        Pool(queues[first : first + MAX_QUEUES], concurrency)
+        for first in range(0, len(queues), MAX_QUEUES)
+    ]
 
 
 def runner_jobs(
@@ -45,8 +51,8 @@ def runner_jobs(
 ) -> dict[Target, DefinedHandler | None]:
     """Return the jobs that the local runner takes instead of the user's `app`, by queue and name.
 
-    These are all the pod and HTTP `handlers`, and the `worker_steps` whose queue the app does not serve. The latter map
-    to None, because only a stub can run them.
+    These are all the pod and HTTP `handlers`, and the `worker_steps` whose queue the app does not
+    serve. The latter map to None, because only a stub can run them.
     """
     served = set() if app is None else {job.queue for job in app.registry}
     jobs: dict[Target, DefinedHandler | None] = dict(handlers)
@@ -67,9 +73,15 @@ def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> No
     """
     stubbed_targets = {step.target for step in steps if step.target and stubs.matches_any_job(step)}
     for step in steps:
-        if step.target in stubbed_targets and app.registry.find(*step.target) and not stubs.matches_all_jobs(step):
+        if (
+            step.target in stubbed_targets
+            and app.registry.find(*step.target)
+            and not stubs.matches_all_jobs(step)
+        ):
             handler = "/".join(step.target)
-            raise ValueError(f"a stub replaces the handler {handler} for all its jobs; also stub step {step.path}")
+            raise ValueError(
+                f"a stub replaces the handler {handler} for all its jobs; also stub step {step.path}"
+            )
 
 
 def with_stubs(app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> Anvil:

@@ -49,10 +49,13 @@ class Workspace(NamedTuple):
 class Containers(Protocol):
     """Runs pods."""
 
-    async def run(self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None) -> None:
+    async def run(
+        self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None
+    ) -> None:
         """Run the pod manifest `output.pod` to its end, and record its containers' logs and exits in `output`.
 
-        Raises Unresolved if it cannot run locally, HandlerFailed if the attempt fails, or TimeoutError.
+        Raises Unresolved if it cannot run locally, HandlerFailed if the attempt fails, or
+        TimeoutError.
         """
 
 
@@ -107,7 +110,8 @@ class Runner:
     Args:
         app: An app that is connected to the broker.
         containers: The container engine, if there is one.
-        is_test: Whether this runs in a test, which sends no real HTTP requests and so needs a stub for each.
+        is_test: Whether this runs in a test, which sends no real HTTP requests and so needs a stub
+            for each.
     """
 
     def __init__(
@@ -148,7 +152,9 @@ class Runner:
         attempt = _Attempt(job, payload, path, nodes, stub)
         try:
             if defined is None:
-                return await self._run_stub(attempt, self._require_stub(attempt), _build_stub_call(attempt))
+                return await self._run_stub(
+                    attempt, self._require_stub(attempt), _build_stub_call(attempt)
+                )
             if defined.handler.http is not None:
                 return await self._send(attempt, defined.handler.http)
             return await self._run_pod(attempt, defined)
@@ -157,7 +163,9 @@ class Runner:
         except HandlerFailed as error:
             failure = error
         except asyncio.CancelledError:
-            self._listener.logged(path, f"attempt {job.attempt} was stopped ({job.cause})", "warning")
+            self._listener.logged(
+                path, f"attempt {job.attempt} was stopped ({job.cause})", "warning"
+            )
             raise
         self._listener.failed(path, job, failure)
         raise failure
@@ -165,7 +173,8 @@ class Runner:
     def _report_fatal(self, error: Exception) -> HandlerFailed:
         """Tell the listener of a mistake in the stubs or the manifests, and return the error for the caller to raise.
 
-        That error is a HandlerRemoved, because this kind of failure ends the run even if the step is optional.
+        That error is a HandlerRemoved, because this kind of failure ends the run even if the step
+        is optional.
         """
         self._listener.cannot_run(error)
         return HandlerRemoved(str(error), permanent=True)
@@ -173,15 +182,19 @@ class Runner:
     def _require_stub(self, attempt: _Attempt) -> Stub:
         """Return the attempt's stub, or fail the whole run if it has none."""
         if attempt.stub is None:
-            remedy = f"call env.stub({attempt.path!r}) before it starts" if self._is_test else "add one with --stub"
+            remedy = (
+                f"call env.stub({attempt.path!r}) before it starts"
+                if self._is_test
+                else "add one with --stub"
+            )
             raise self._report_fatal(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
         return attempt.stub
 
     async def _call_stub(self, stub: Stub, call: StubCall, timeout_s: int | None = None) -> object:
         """Record a call, wait for the stub's simulated duration, and return its result.
 
-        Raises StubFailed, or TimeoutError if the duration exceeds the timeout. A failed assertion in the stub's
-        function fails the whole run.
+        Raises StubFailed, or TimeoutError if the duration exceeds the timeout. A failed assertion
+        in the stub's function fails the whole run.
         """
         stub.calls.append(call)
         if timeout_s is not None and stub.duration_s > timeout_s:
@@ -207,7 +220,8 @@ class Runner:
             result = await self._run_stub(
                 attempt, self._require_stub(attempt), _build_stub_call(attempt, request=described)
             )
-            # Treat the stub's result as a response body, so that the same limits and decoding apply.
+            # Treat the stub's result as a response body, so that the same limits and decoding
+            # apply.
             body = ResultBuffer()
             body.feed(b"" if result is None else msgspec.json.encode(result))
             return body.result(attempt.job)
@@ -260,15 +274,21 @@ class Runner:
                 raise deadline.final_error(error, stored.policy.backoff) from None
             raise
 
-    async def _attach_workspace(self, attempt: _Attempt, handler: Handler, pod: dict[str, Any]) -> Workspace | None:
+    async def _attach_workspace(
+        self, attempt: _Attempt, handler: Handler, pod: dict[str, Any]
+    ) -> Workspace | None:
         """Add the run's workspace to the pod's spec in place and return it, or return None if the handler uses none."""
         if handler.workspace is None:
             return None
         if not attempt.job.flow_id:
-            raise HandlerFailed("a pod with a workspace runs only in a flow; run its template", permanent=True)
-        # The scope is the run that owns the volume: the whole flow, or a nested run with a private workspace.
+            raise HandlerFailed(
+                "a pod with a workspace runs only in a flow; run its template", permanent=True
+            )
+        # The scope is the run that owns the volume: the whole flow, or a nested run with a private
+        # workspace.
         scope = await workspace_scope.find(self._find_template, self._app, handler, attempt.nodes)
-        # If nested templates each declare the workspace, the outermost one that gives it a size applies.
+        # If nested templates each declare the workspace, the outermost one that gives it a size
+        # applies.
         settings = scope.outermost_with_size.workspace
         try:
             is_shared = settings.access_mode == workspace.SHARED
@@ -282,7 +302,9 @@ class Runner:
         template = self._bundle.find(FLOW_TEMPLATE, name)
         return None if template is None else {"metadata": {"name": name}, "spec": template.spec}
 
-    async def _simulate_pod(self, attempt: _Attempt, output: PodOutput, timeout_s: int | None) -> None:
+    async def _simulate_pod(
+        self, attempt: _Attempt, output: PodOutput, timeout_s: int | None
+    ) -> None:
         """Call the step's stub with the main container's variables and command, and record its outcome in `output`."""
         stub = self._require_stub(attempt)
         container = output.pod["spec"]["containers"][0]
@@ -313,7 +335,8 @@ async def _read_uncached(
 def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
     """Return the path of a job's step with and without loop indexes, such as `load.3.parse` and `load.parse`.
 
-    `nodes` leads from the flow's root down to the job. A root, or a job outside a flow, has its name as both paths.
+    `nodes` leads from the flow's root down to the job. A root, or a job outside a flow, has its
+    name as both paths.
     """
     with_indexes = []
     without_indexes = []
@@ -328,7 +351,8 @@ def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
 
 def _build_stub_call(attempt: _Attempt, **fields: Any) -> StubCall:
     """Return the StubCall for an attempt. Its data is the payload decoded from JSON, or else the raw bytes."""
-    # The payload can have an extra key with the values of the pod's `$(...)` references. A stub must not see it.
+    # The payload can have an extra key with the values of the pod's `$(...)` references. A stub
+    # must not see it.
     text, _ = pod_references.detach(attempt.payload.decode(errors="replace"))
     try:
         data = msgspec.json.decode(text or "null")
@@ -338,7 +362,11 @@ def _build_stub_call(attempt: _Attempt, **fields: Any) -> StubCall:
 
 
 def _render(
-    attempt: _Attempt, defined: DefinedHandler, stored: types_pb2.Job, notes: Notes, timeout_s: int | None
+    attempt: _Attempt,
+    defined: DefinedHandler,
+    stored: types_pb2.Job,
+    notes: Notes,
+    timeout_s: int | None,
 ) -> dict[str, Any]:
     """Render the attempt's Kubernetes Job, and return the pod that the Job controller would create from it."""
     # As in a cluster, a handler that a template or a scheduler owns runs in the operator's managed

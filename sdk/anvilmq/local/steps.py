@@ -31,7 +31,8 @@ class Step(NamedTuple):
         path: The names of the enclosing steps and its own, without the indexes of items.
         target: Its job, or None for an approval or a nested template.
         field: Its path in the resource.
-        item_path: The path of one of its runs, with ANY_INDEX after each loop. It is empty for a job outside a template.
+        item_path: The path of one of its runs, with ANY_INDEX after each loop. It is empty for a
+            job outside a template.
     """
 
     path: str
@@ -52,10 +53,13 @@ def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
         jobs = pod_checks.jobs(resource.kind, resource.spec)
         fields = [field for field, job in jobs if "pod" in job or "http" in job]
         try:
-            # Both lists follow the order of the spec, so each handler is paired with the path that defines it.
+            # Both lists follow the order of the spec, so each handler is paired with the path that
+            # defines it.
             for field, handler in zip(fields, _handlers_in(resource), strict=True):
                 for queue in handler.queues:
-                    defined[queue, handler.name] = DefinedHandler(handler, resource, f"spec.{field}")
+                    defined[queue, handler.name] = DefinedHandler(
+                        handler, resource, f"spec.{field}"
+                    )
         except ValueError as error:  # `_handlers_in` has found an invalid handler.
             raise resource.error(f"spec.handlers: {error}") from None
     return defined
@@ -84,12 +88,15 @@ def _parse(item: Mapping[str, Any]) -> Handler:
 def template_of(bundle: Bundle, entry: Resource) -> Resource | None:
     """Return the template that a FlowRun or a scheduler runs, or the resource itself if it is a template.
 
-    Return None for a scheduler that adds a single job. Raises ManifestError if the template is missing.
+    Return None for a scheduler that adds a single job. Raises ManifestError if the template is
+    missing.
     """
     if entry.kind == FLOW_RUN:
         return bundle.template(entry.spec["templateRef"]["name"], entry, "spec.templateRef.name")
     if entry.kind == JOB_SCHEDULER and "flow" in entry.spec:
-        return bundle.template(entry.spec["flow"]["templateRef"]["name"], entry, "spec.flow.templateRef.name")
+        return bundle.template(
+            entry.spec["flow"]["templateRef"]["name"], entry, "spec.flow.templateRef.name"
+        )
     return entry if entry.kind == FLOW_TEMPLATE else None
 
 
@@ -107,7 +114,8 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
         return list(_steps_in(bundle, template))
     # Without a template, this is a scheduler that adds a single job.
     job = entry.spec["jobTemplate"]
-    # A job that defines its own pod or request names no queue, so its queue and name derive from the scheduler's name.
+    # A job that defines its own pod or request names no queue, so its queue and name derive from
+    # the scheduler's name.
     inline_target = (inline.scheduler_queue(entry.name), entry.name)
     queue, job_name = _target(job, inline_target)
     return [Step(path=job_name, target=(queue, job_name), resource=entry, field="spec.jobTemplate")]
@@ -117,7 +125,8 @@ def list_all(bundle: Bundle) -> list[Step]:
     """Return the steps of every template, and the jobs of every scheduler and pool. Raises ManifestError."""
     listed = []
     for resource in bundle.of(FLOW_TEMPLATE, JOB_SCHEDULER, FLOW_RUN):
-        # Skip a FlowRun or a scheduler that runs a template, because that template lists the same steps.
+        # Skip a FlowRun or a scheduler that runs a template, because that template lists the same
+        # steps.
         if resource.kind == FLOW_TEMPLATE or template_of(bundle, resource) is None:
             listed += reachable(bundle, resource)
     # Add the handlers that no step uses, such as a WorkerPool's.
@@ -125,17 +134,24 @@ def list_all(bundle: Bundle) -> list[Step]:
     for target, defined in handlers(bundle).items():
         if target not in targets:
             _, job_name = target
-            listed.append(Step(path=job_name, target=target, resource=defined.resource, field=defined.field))
+            listed.append(
+                Step(path=job_name, target=target, resource=defined.resource, field=defined.field)
+            )
     return listed
 
 
 def _steps_in(
-    bundle: Bundle, template: Resource, prefix: str = "", item_prefix: str = "", outer: tuple[str, ...] = ()
+    bundle: Bundle,
+    template: Resource,
+    prefix: str = "",
+    item_prefix: str = "",
+    outer: tuple[str, ...] = (),
 ) -> Iterator[Step]:
     """Yield a template's steps, including those of nested templates, or its nodes if it is a tree.
 
     Args:
-        prefix: The path of the enclosing step with a final dot, such as `load.`. It is empty at the top level.
+        prefix: The path of the enclosing step with a final dot, such as `load.`. It is empty at the
+            top level.
         item_prefix: The same path with ANY_INDEX after each loop, such as `load.<index>.`.
         outer: The names of the enclosing templates, which reveal a cycle.
     """
@@ -152,8 +168,11 @@ def _steps_in(
         yield Step(path, target, template, field, is_approval="signal" in step, item_path=item_path)
         if "template" in step:
             nested = bundle.template(step["template"]["name"], template, f"{field}.template.name")
-            yield from _steps_in(bundle, nested, f"{path}.", f"{item_path}.", (*outer, template.name))
-    # A tree has nodes instead of steps. They cannot loop, so only the enclosing steps add indexes to their paths.
+            yield from _steps_in(
+                bundle, nested, f"{path}.", f"{item_path}.", (*outer, template.name)
+            )
+    # A tree has nodes instead of steps. They cannot loop, so only the enclosing steps add indexes
+    # to their paths.
     for node in _nodes_in(template, prefix):
         path_in_tree = node.path.removeprefix(prefix)
         yield node._replace(item_path=item_prefix + path_in_tree)
@@ -162,15 +181,18 @@ def _steps_in(
 def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:
     """Yield a Step for each node of a tree template, which lists its root first and parents before their children.
 
-    `prefix` is the path of the enclosing step with a final dot, or empty if the tree is not nested. A node's path
-    extends its parent's, except that the children of a top-level root leave out the root's name.
+    `prefix` is the path of the enclosing step with a final dot, or empty if the tree is not nested.
+    A node's path extends its parent's, except that the children of a top-level root leave out the
+    root's name.
     """
     child_prefixes: dict[str, str] = {}
     for index, node in enumerate(template.spec.get("nodes", ())):
         path = child_prefixes.get(node.get("parent"), prefix) + node["name"]
         is_top_level_root = index == 0 and not prefix
         child_prefixes[node["name"]] = "" if is_top_level_root else f"{path}."
-        yield Step(path, (node["job"]["queue"], node["job"]["name"]), template, f"spec.nodes[{index}]")
+        yield Step(
+            path, (node["job"]["queue"], node["job"]["name"]), template, f"spec.nodes[{index}]"
+        )
 
 
 def _own_steps(template: Resource) -> Iterator[tuple[str, Mapping[str, Any]]]:

@@ -38,7 +38,8 @@ class StubCall(msgspec.Struct, frozen=True):
         step: The path of the step, such as `load.0` for the first item of the loop `load`.
         attempt: The number of the attempt, starting at 1.
         data: The job's payload, decoded from JSON.
-        env: The variables of the pod's first container, apart from those whose Secret or ConfigMap the manifests lack.
+        env: The variables of the pod's first container, apart from those whose Secret or ConfigMap
+            the manifests lack.
         command: That container's `command` followed by its `args`, with their variables replaced.
         pod: The pod as it would have been created, or None if the step has no pod.
         request: The HTTP request, or None if the step has none.
@@ -109,18 +110,23 @@ class Stubs:
     def add(self, stub: Stub, steps: Sequence[Step]) -> None:
         """Add a stub. Raises ValueError unless its pattern can match one of these steps that runs a job.
 
-        Approvals and nested templates have no job of their own (their `target` is None), so they cannot be stubbed.
+        Approvals and nested templates have no job of their own (their `target` is None), so they
+        cannot be stubbed.
         """
         matched = [step for step in steps if may_match(stub.pattern, step)]
         if any(step.target for step in matched):
             self._stubs.append(stub)
         elif not matched:
-            raise ValueError(f"no step matches {stub.pattern!r}; {list_paths(step for step in steps if step.target)}")
+            raise ValueError(
+                f"no step matches {stub.pattern!r}; {list_paths(step for step in steps if step.target)}"
+            )
         elif matched[0].is_approval:
             raise ValueError(f"step {matched[0].path} is an approval; approve or reject it instead")
         else:
             path = matched[0].path
-            raise ValueError(f"step {path} runs a template; stub the steps inside it, as in '{path}.*'")
+            raise ValueError(
+                f"step {path} runs a template; stub the steps inside it, as in '{path}.*'"
+            )
 
     def find(self, *names: str) -> Stub | None:
         """Return the stub for a step, or None. `names` are the step's alternative names, the most specific first."""
@@ -133,7 +139,8 @@ class Stubs:
 
     def matches_all_jobs(self, step: Step) -> bool:
         """Return whether all of a step's jobs have a stub, which for a loop means every item."""
-        # These names have no specific loop index, so a stub for a single item, such as `load.3`, matches none of them.
+        # These names have no specific loop index, so a stub for a single item, such as `load.3`,
+        # matches none of them.
         return self.find(*_names(step)) is not None
 
     def matches_any_job(self, step: Step) -> bool:
@@ -148,7 +155,8 @@ def matches(pattern: str, *names: str) -> bool:
 
 def may_match(pattern: str, step: Step) -> bool:
     """Return whether a pattern matches a step, or could match one of its loop items, as `load.3` does for `load`."""
-    # The items are not known yet, so `item_path` has ANY_INDEX for each index. Give the pattern the same form.
+    # The items are not known yet, so `item_path` has ANY_INDEX for each index. Give the pattern the
+    # same form.
     parts = [ANY_INDEX if part.isdecimal() else part for part in pattern.split(".")]
     return matches(pattern, *_names(step)) or matches(".".join(parts), step.item_path)
 

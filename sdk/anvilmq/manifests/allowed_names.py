@@ -54,7 +54,8 @@ def problem(name: str, list_name: str, allowed: AllowedNames) -> str:
 
 def is_listed(name: str, entries: Sequence[str]) -> bool:
     """Return whether a name matches one of a list's entries, in which `*` is the only wildcard."""
-    # Escaping turns each special character into a literal such as `[?]` or `[*]`. Undo that for `*` only.
+    # Escaping turns each special character into a literal such as `[?]` or `[*]`. Undo that for `*`
+    # only.
     patterns = (glob.escape(entry).replace("[*]", "*") for entry in entries)
     return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
 

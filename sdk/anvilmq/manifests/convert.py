@@ -1,7 +1,8 @@
 """Converts manifest specs to protobuf messages.
 
-The caller supplies the JSON encoder because the broker hashes payload bytes. The operator sorts keys and the CLI keeps
-the order in the file. Changing either would make an unchanged definition look modified.
+The caller supplies the JSON encoder because the broker hashes payload bytes. The operator sorts
+keys and the CLI keeps the order in the file. Changing either would make an unchanged definition
+look modified.
 """
 
 from __future__ import annotations
@@ -15,24 +16,35 @@ import msgspec
 
 from anvilmq.manifests import inline, pod_references, specs
 from anvilmq.manifests.specs import ManifestError
-from anvilmq_proto.v1 import flow_template_service_pb2, queue_service_pb2, scheduler_service_pb2, types_pb2
+from anvilmq_proto.v1 import (
+    flow_template_service_pb2,
+    queue_service_pb2,
+    scheduler_service_pb2,
+    types_pb2,
+)
 
 JsonEncoder = Callable[[Any], bytes]
 
 
-def scheduler(name: str, spec: specs.SchedulerSpec, encode: JsonEncoder) -> scheduler_service_pb2.Scheduler:
+def scheduler(
+    name: str, spec: specs.SchedulerSpec, encode: JsonEncoder
+) -> scheduler_service_pb2.Scheduler:
     """Convert a JobScheduler.
 
     Raises:
         ManifestError: The start or end time is not a valid timestamp.
     """
-    job = spec.job_template and inline.resolve(spec.job_template, inline.scheduler_queue(name), name, "jobTemplate")
+    job = spec.job_template and inline.resolve(
+        spec.job_template, inline.scheduler_queue(name), name, "jobTemplate"
+    )
     has_handler = job is not None and job.has_handler
     if spec.history and not (has_handler or spec.flow):
         remedy = "set the retention of the Queue instead"
         raise ManifestError(f"history: needs a jobTemplate with a pod or http, or a flow; {remedy}")
     # A delayed run has not started, so the next tick could always replace it.
-    is_like_cronjob = job is not None and has_handler and not job.delay_seconds and spec.catch_up_policy != "All"
+    is_like_cronjob = (
+        job is not None and has_handler and not job.delay_seconds and spec.catch_up_policy != "All"
+    )
     waiting_runs = spec.waiting_runs or ("Latest" if is_like_cronjob else "All")
     message = scheduler_service_pb2.SchedulerSpec(
         schedule=_schedule(spec),
@@ -52,7 +64,9 @@ def scheduler(name: str, spec: specs.SchedulerSpec, encode: JsonEncoder) -> sche
         message.flow.template = spec.flow.template_ref.name
         message.flow.parameters_json = encode(spec.flow.params).decode()
     if spec.flow and spec.history:
-        message.flow.history.CopyFrom(scheduler_service_pb2.RunHistory(**msgspec.structs.asdict(spec.history)))
+        message.flow.history.CopyFrom(
+            scheduler_service_pb2.RunHistory(**msgspec.structs.asdict(spec.history))
+        )
     return scheduler_service_pb2.Scheduler(name=name, spec=message)
 
 
@@ -67,16 +81,19 @@ def _apply_run_limits(
     if job.active_deadline_seconds and not message.overdue_after_ms:
         # Only the runner knows the deadline. The hour allows for a slow start.
         message.overdue_after_ms = (
-            message.schedule.jitter_ms + (job.delay_seconds + job.active_deadline_seconds + 3_600) * 1_000
+            message.schedule.jitter_ms
+            + (job.delay_seconds + job.active_deadline_seconds + 3_600) * 1_000
         )
 
 
-def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_template_service_pb2.FlowTemplate:
+def template(
+    name: str, spec: specs.TemplateSpec, encode: JsonEncoder
+) -> flow_template_service_pb2.FlowTemplate:
     """Convert a FlowTemplate, which has either `steps` that form a graph, or a flat list of `nodes` that form a tree.
 
     Raises:
-        ManifestError: Fields of the spec conflict, or the nodes do not form a tree with each parent listed before its
-            children.
+        ManifestError: Fields of the spec conflict, or the nodes do not form a tree with each parent
+            listed before its children.
     """
     if spec.nodes and spec.steps:
         raise ManifestError("steps: cannot be combined with nodes; remove one of them")
@@ -90,7 +107,9 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
         message.update_policy = flow_template_service_pb2.UPDATE_POLICY_NEW_RUNS
         message.version = spec.version
     elif spec.version:
-        raise ManifestError("version: needs updatePolicy: NewRuns, so that an edit cannot change a run's version")
+        raise ManifestError(
+            "version: needs updatePolicy: NewRuns, so that an edit cannot change a run's version"
+        )
     if spec.concurrency is not None:
         if not spec.steps:
             raise ManifestError("concurrency: applies only to a graph; use steps instead of nodes")
@@ -101,9 +120,13 @@ def template(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> flow_t
     if spec.steps:
         message.root.graph.CopyFrom(_graph(name, spec, encode))
     elif spec.finally_steps or spec.timeout_seconds or spec.finally_timeout_seconds:
-        raise ManifestError("nodes: cannot be combined with finally or the time limits; use steps instead")
+        raise ManifestError(
+            "nodes: cannot be combined with finally or the time limits; use steps instead"
+        )
     elif spec.pod_defaults is not None or spec.result is not msgspec.UNSET:
-        raise ManifestError("nodes: cannot be combined with podDefaults or result; use steps instead")
+        raise ManifestError(
+            "nodes: cannot be combined with podDefaults or result; use steps instead"
+        )
     else:
         _fill_tree(message.root, spec.nodes, encode)
     return message
@@ -114,11 +137,16 @@ def _check_workspace_size(spec: specs.TemplateSpec) -> None:
     workspace_size = spec.workspace.size if spec.workspace else ""
     for used in specs.PARAMETER.findall(workspace_size):
         if all(param.name != used for param in spec.params):
-            raise ManifestError(f"workspace.size: parameter {used!r} is not declared; add it to params")
+            raise ManifestError(
+                f"workspace.size: parameter {used!r} is not declared; add it to params"
+            )
 
 
 def _graph(name: str, spec: specs.TemplateSpec, encode: JsonEncoder) -> types_pb2.Graph:
-    steps = [_step(_with_target(name, step, field), encode) for field, step in spec.steps_by_field.items()]
+    steps = [
+        _step(_with_target(name, step, field), encode)
+        for field, step in spec.steps_by_field.items()
+    ]
     plan = pod_references.plan(spec)
     for step in (step for step in steps if step.name in plan.digests):
         step.job.headers[pod_references.TEXT_HEADER] = plan.digests[step.name]
@@ -138,17 +166,27 @@ def _fill_tree(root: types_pb2.FlowNode, nodes: Sequence[specs.Node], encode: Js
     by_name: dict[str, types_pb2.FlowNode] = {}
     for index, node in enumerate(nodes):
         if node.job.has_handler:
-            raise ManifestError(f"nodes[{index}].job: only steps can have a pod or http; set queue and name")
+            raise ManifestError(
+                f"nodes[{index}].job: only steps can have a pod or http; set queue and name"
+            )
         inline.resolve(node.job, "", "", f"nodes[{index}].job")
         if node.name in by_name:
             raise ManifestError(f"nodes[{index}].name: duplicate name {node.name!r}")
         if node.parent is None and index > 0:
-            raise ManifestError(f"nodes[{index}].parent: is required on every node except the first")
+            raise ManifestError(
+                f"nodes[{index}].parent: is required on every node except the first"
+            )
         if node.parent is not None and index == 0:
-            raise ManifestError("nodes[0].parent: the first node is the root and cannot have a parent")
+            raise ManifestError(
+                "nodes[0].parent: the first node is the root and cannot have a parent"
+            )
         if node.parent is not None and node.parent not in by_name:
-            raise ManifestError(f"nodes[{index}].parent: {node.parent!r} must be the name of an earlier node")
-        on_failure = _enum_name("CHILD_FAILURE_POLICY", node.on_failure) if node.on_failure else None
+            raise ManifestError(
+                f"nodes[{index}].parent: {node.parent!r} must be the name of an earlier node"
+            )
+        on_failure = (
+            _enum_name("CHILD_FAILURE_POLICY", node.on_failure) if node.on_failure else None
+        )
         by_name[node.name] = root if node.parent is None else by_name[node.parent].children.add()
         by_name[node.name].CopyFrom(
             types_pb2.FlowNode(job=_job(node.job, encode), key=node.name, on_failure=on_failure)
@@ -204,14 +242,19 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
     )
     if spec.every_seconds:
         # The CRD always fills in a time zone, but the broker rejects one on an interval.
-        message.every_ms, message.offset_ms = spec.every_seconds * 1_000, spec.offset_seconds * 1_000
+        message.every_ms, message.offset_ms = (
+            spec.every_seconds * 1_000,
+            spec.offset_seconds * 1_000,
+        )
     else:
         message.cron, message.time_zone = spec.schedule or "", spec.time_zone
     return message
 
 
 def _with_target(template_name: str, step: specs.Step, field: str) -> specs.Step:
-    job = step.job and inline.resolve(step.job, *inline.step_target(template_name, step.name), f"{field}.job")
+    job = step.job and inline.resolve(
+        step.job, *inline.step_target(template_name, step.name), f"{field}.job"
+    )
     return msgspec.structs.replace(step, job=job)
 
 
@@ -219,7 +262,9 @@ def _step(step: specs.Step, encode: JsonEncoder) -> types_pb2.Step:
     message = types_pb2.Step(
         name=step.name,
         job=_job(step.job, encode) if step.job else None,
-        signal=types_pb2.StepSignal(timeout_ms=_ms(step.signal.timeout_seconds)) if step.signal else None,
+        signal=types_pb2.StepSignal(timeout_ms=_ms(step.signal.timeout_seconds))
+        if step.signal
+        else None,
         depends_on=step.depends_on,
         run_if=_enum_name("RUN_IF", step.run_if) if step.run_if else None,
         optional=step.optional,
@@ -254,7 +299,9 @@ def _job(job: specs.JobTemplate, encode: JsonEncoder) -> types_pb2.JobSpec:
     retain_ms = _ms(job.ttl_seconds_after_finished)
     # Each restart of the runner releases a pod's job, which counts as a start.
     max_starts = None if job.pod is None else 10_000
-    policy = _policy(job, retain_completed_ms=retain_ms, retain_failed_ms=retain_ms, max_starts=max_starts)
+    policy = _policy(
+        job, retain_completed_ms=retain_ms, retain_failed_ms=retain_ms, max_starts=max_starts
+    )
     return types_pb2.JobSpec(
         queue=job.queue,
         name=job.name,
@@ -284,7 +331,9 @@ def _policy(job: specs.JobPolicy, **other_fields: Any) -> types_pb2.JobPolicy:
 def _rate_limit(limit: specs.RateLimit | None) -> types_pb2.RateLimit | None:
     if limit is None:
         return None
-    return types_pb2.RateLimit(max=limit.max, window_ms=_ms(limit.window_seconds), strict=limit.strict)
+    return types_pb2.RateLimit(
+        max=limit.max, window_ms=_ms(limit.window_seconds), strict=limit.strict
+    )
 
 
 def _backoff(backoff: specs.Backoff) -> types_pb2.Backoff:
@@ -323,5 +372,7 @@ def _timestamp_ms(field: str, text: str | None) -> int:
     except ValueError:
         moment = None
     if moment is None or moment.tzinfo is None:
-        raise ManifestError(f"{field}: expected a time with a UTC offset, such as 2030-01-31T09:30:00Z, got {text!r}")
+        raise ManifestError(
+            f"{field}: expected a time with a UTC offset, such as 2030-01-31T09:30:00Z, got {text!r}"
+        )
     return round(moment.timestamp() * 1_000)

@@ -15,7 +15,8 @@ from anvilmq_proto.v1.flow_template_service_pb2 import FlowTemplate
 from anvilmq_proto.v1.queue_service_pb2 import ApplyQueueRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
-# The CRD's defaults. Always sending `suspend` makes the resource override a value that was set in the broker.
+# The CRD's defaults. Always sending `suspend` makes the resource override a value that was set in
+# the broker.
 _SCHEDULER_DEFAULTS: Final = {"timeZone": "Etc/UTC", "suspend": False, "maxCatchUpRuns": 100}
 
 
@@ -46,7 +47,8 @@ def spec_hash(name: str, spec: Mapping[str, Any]) -> str:
     try:
         return hashlib.sha256(compact_json({"name": name, "spec": spec})).hexdigest()
     except Malformed:
-        # Do not raise. The resource must still be cached, so that reconciliation can report the error.
+        # Do not raise. The resource must still be cached, so that reconciliation can report the
+        # error.
         return ""
 
 

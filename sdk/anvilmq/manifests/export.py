@@ -11,7 +11,12 @@ from google.protobuf.message import Message
 from anvilmq.manifests import specs
 from anvilmq_proto.v1 import flow_template_service_pb2, types_pb2
 
-_RENAMED: Final = {"kind": "type", "parameters": "params", "finallySteps": "finally", "jitter": "jitterPercent"}
+_RENAMED: Final = {
+    "kind": "type",
+    "parameters": "params",
+    "finallySteps": "finally",
+    "jitter": "jitterPercent",
+}
 _SPECS: Final[dict[type, type[msgspec.Struct]]] = {
     types_pb2.JobSpec: specs.JobTemplate,
     types_pb2.Graph: specs.TemplateSpec,
@@ -34,10 +39,14 @@ def template(message: flow_template_service_pb2.FlowTemplate) -> tuple[dict[str,
         nodes: dict[str, dict[str, Any]] = {}
         _add_nodes(message.root, {}, nodes, omitted)
         spec["nodes"] = list(nodes.values())
-    return {name: value for name, value in spec.items() if value or name == "result"}, sorted(omitted)
+    return {name: value for name, value in spec.items() if value or name == "result"}, sorted(
+        omitted
+    )
 
 
-def _add_nodes(node: types_pb2.FlowNode, link: dict[str, str], nodes: dict[str, Any], omitted: set[str]) -> None:
+def _add_nodes(
+    node: types_pb2.FlowNode, link: dict[str, str], nodes: dict[str, Any], omitted: set[str]
+) -> None:
     # A key is unique only among its siblings, whereas a manifest's names are unique in the flow.
     name = node.key or node.job.name
     name = f"{name}-{len(nodes)}" if name in nodes else name
@@ -54,7 +63,9 @@ def _fields(message: Message, omitted: set[str]) -> dict[str, Any]:
         if name == "policy":
             fields |= _fields(value, omitted)
         elif name.endswith("Ms"):
-            fields[f"{name.removesuffix('Ms')}Seconds"] = value / 1_000 if value % 1_000 else value // 1_000
+            fields[f"{name.removesuffix('Ms')}Seconds"] = (
+                value / 1_000 if value % 1_000 else value // 1_000
+            )
         else:
             fields[_RENAMED.get(name, name)] = _value(field, value, omitted)
     if fields.get("contentType") == "application/json":
@@ -63,7 +74,9 @@ def _fields(message: Message, omitted: set[str]) -> dict[str, Any]:
         fields["ttlSecondsAfterFinished"] = fields.pop("retainCompletedSeconds")
         del fields["retainFailedSeconds"]
     if spec := _SPECS.get(type(message)):
-        unknown = fields.keys() - spec.__struct_encode_fields__ | ({"data"} if "contentType" in fields else set())
+        unknown = fields.keys() - spec.__struct_encode_fields__ | (
+            {"data"} if "contentType" in fields else set()
+        )
         omitted |= unknown
         return {name: value for name, value in fields.items() if name not in unknown}
     return fields
@@ -78,7 +91,12 @@ def _value(field: Any, value: Any, omitted: set[str]) -> Any:
         return [_value(field, item, omitted) for item in value]
     if field.enum_type is not None:
         prefix = field.enum_type.values[0].name.removesuffix("UNSPECIFIED")
-        return field.enum_type.values_by_number[value].name.removeprefix(prefix).title().replace("_", "")
+        return (
+            field.enum_type.values_by_number[value]
+            .name.removeprefix(prefix)
+            .title()
+            .replace("_", "")
+        )
     if isinstance(value, bytes) or (isinstance(value, str) and field.name.endswith("_json")):
         try:
             return msgspec.json.decode(value)

@@ -1,7 +1,7 @@
 """Finds the references that only Argo Workflows or Tekton would replace, which are easy to overlook in a port.
 
-The patterns follow each project's list of variables closely, because scripts also contain the syntax of shells, Go
-templates, Jinja and Helm.
+The patterns follow each project's list of variables closely, because scripts also contain the
+syntax of shells, Go templates, Jinja and Helm.
 """
 
 from __future__ import annotations
@@ -63,8 +63,11 @@ def warnings(spec: Any) -> Iterator[str]:
 
 def found_in(text: str) -> list[tuple[str, str]]:
     """Return each Argo Workflows or Tekton reference in a string, as the name of the tool and the matched text."""
-    # A Jinja template can define a variable such as `item`, and `{{ item }}` then only looks like Argo syntax.
-    jinja_variables = {name.strip() for names in _JINJA_VARIABLE.findall(text) for name in names.split(",")}
+    # A Jinja template can define a variable such as `item`, and `{{ item }}` then only looks like
+    # Argo syntax.
+    jinja_variables = {
+        name.strip() for names in _JINJA_VARIABLE.findall(text) for name in names.split(",")
+    }
     references = []
     for match in _ARGO.finditer(text):
         # An Argo expression, which starts with `{{=`, has no name.

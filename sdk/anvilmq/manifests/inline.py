@@ -1,6 +1,7 @@
 """Pod and HTTP handlers that are written inside a JobScheduler or a FlowTemplate.
 
-Such a job has no queue or name of its own. Both are derived from the resource's name, and the operator runs the handler.
+Such a job has no queue or name of its own. Both are derived from the resource's name, and the
+operator runs the handler.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ POD_OPTIONS: Final = (
     "permanentExitCodes", "startTimeoutSeconds", "activeDeadlineSeconds", "maxDisruptions", "lostPodTimeoutSeconds",
     "podHistory", "resultFrom",
 )  # fmt: skip
-POD_DEFAULTS: Final[Mapping[str, Any]] = {"startTimeoutSeconds": 3_600, "podHistory": {"succeeded": 3, "failed": 1}}
+POD_DEFAULTS: Final[Mapping[str, Any]] = {
+    "startTimeoutSeconds": 3_600,
+    "podHistory": {"succeeded": 3, "failed": 1},
+}
 WORKSPACE_VOLUME: Final = "anvilmq-workspace"
 _BACKOFF: Final = specs.Backoff(delay_seconds=10, max_delay_seconds=600)
 _HTTP_ATTEMPTS: Final = 6
@@ -37,16 +41,21 @@ def resolve(job: specs.JobTemplate, queue: str, name: str, field: str) -> specs.
     """Fill in the queue, name and defaults of a job that has its own handler, and return any other job unchanged.
 
     Raises:
-        ManifestError: The job does not have exactly one of a pod, a request, and a queue with a name.
+        ManifestError: The job does not have exactly one of a pod, a request, and a queue with a
+            name.
     """
     has_target = bool(job.queue or job.name)
     if [has_target, job.pod is not None, job.http is not None].count(True) > 1:
         raise specs.ManifestError(f"{field}: set only one of pod, http, and queue with name")
     if job.workspace is not None and (job.pod is None or field == "jobTemplate"):
-        raise specs.ManifestError(f"{field}.workspace: applies only to a step that has a pod; remove it")
+        raise specs.ManifestError(
+            f"{field}.workspace: applies only to a step that has a pod; remove it"
+        )
     if not job.has_handler:
         if missing := [key for key in ("queue", "name") if not getattr(job, key)]:
-            raise specs.ManifestError(f"{field}.{missing[0]}: is required unless the job has a pod or http")
+            raise specs.ManifestError(
+                f"{field}.{missing[0]}: is required unless the job has a pod or http"
+            )
         return job
     return replace(
         job,
@@ -71,12 +80,19 @@ def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str
             options = {key: job[key] for key in ("pod", "http", *POD_OPTIONS) if key in job}
             if "pod" in job:
                 options["pod"] = pod_defaults.merge(job["pod"], spec.get("podDefaults"))
-                options |= {"allowedNames": spec["allowedNames"]} if spec.get("allowedNames") else {}
+                options |= (
+                    {"allowedNames": spec["allowedNames"]} if spec.get("allowedNames") else {}
+                )
                 if job.get("workspace") is False:
                     options["pod"] = pod_defaults.without_mounts(options["pod"], WORKSPACE_VOLUME)
                 elif "workspace" in spec:
                     options["workspace"] = spec["workspace"]
-            yield {"name": job_name, "queues": [queue], **(POD_DEFAULTS if "pod" in job else {}), **options}
+            yield {
+                "name": job_name,
+                "queues": [queue],
+                **(POD_DEFAULTS if "pod" in job else {}),
+                **options,
+            }
 
 
 def require_none(document: Mapping[str, Any]) -> None:

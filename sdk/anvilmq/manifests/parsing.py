@@ -38,8 +38,8 @@ def check_size(data: bytes, source: str) -> bytes:
 def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
     """Return the documents in a file, with lists expanded and empty documents omitted. Raises ManifestError.
 
-    `source` names the file in errors. If `duplicates` is given, a repeated YAML key below the top level adds a warning
-    to that list instead of raising.
+    `source` names the file in errors. If `duplicates` is given, a repeated YAML key below the top
+    level adds a warning to that list instead of raising.
     """
     return list(_flatten(_parse(data, source, duplicates)))
 
@@ -49,7 +49,9 @@ def encoding_problem(data: bytes) -> str:
     try:
         data.decode()
     except UnicodeDecodeError as error:
-        guess = "UTF-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "Windows-1252 or Latin-1"
+        guess = (
+            "UTF-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "Windows-1252 or Latin-1"
+        )
         return f"is not UTF-8 (byte {data[error.start]:#x} at offset {error.start} suggests {guess}); save it as UTF-8"
     return ""
 

@@ -13,14 +13,19 @@ from anvilmq.manifests.specs import ManifestError
 
 _NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 _LABEL_VALUE: Final = re.compile(r"(?a)([A-Za-z0-9]([\w.-]{0,61}[A-Za-z0-9])?)?")
-_LABEL_KEY: Final = re.compile(r"(?a)([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([\w.-]{0,61}[A-Za-z0-9])?")
+_LABEL_KEY: Final = re.compile(
+    r"(?a)([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([\w.-]{0,61}[A-Za-z0-9])?"
+)
 _CHOICES: Final = {
     "imagePullPolicy": ("Always", "IfNotPresent", "Never"),
     "terminationMessagePolicy": ("File", "FallbackToLogsOnError"),
     "restartPolicy": ("Always", "Never", "OnFailure"),
 }
 _FACTORS: Final[Mapping[str, Decimal]] = {
-    **{suffix: Decimal(1_000) ** power for power, suffix in enumerate(("n", "u", "m", "", *"kMGTPE"), start=-3)},
+    **{
+        suffix: Decimal(1_000) ** power
+        for power, suffix in enumerate(("n", "u", "m", "", *"kMGTPE"), start=-3)
+    },
     **{f"{prefix}i": Decimal(1_024) ** power for power, prefix in enumerate("KMGTPE", start=1)},
 }
 
@@ -119,7 +124,9 @@ def _add_unique_name(item: Fields, names: set[str], path: str) -> None:
     """Add the name of a volume or a container to `names`. Raises ManifestError if it is invalid or already there."""
     name = item.get("name", "")
     if not _NAME.fullmatch(name):
-        raise ManifestError(f"{path}.name: must have 1 to 63 lower-case letters, digits and dashes, got {name!r}")
+        raise ManifestError(
+            f"{path}.name: must have 1 to 63 lower-case letters, digits and dashes, got {name!r}"
+        )
     if name in names:
         raise ManifestError(f"{path}.name: {name!r} is already used; choose another name")
     names.add(name)
@@ -130,7 +137,9 @@ def _check_container(container: Fields, volumes: set[str], path: str) -> None:
         raise ManifestError(f"{path}.image: is required; add it here or in podDefaults")
     for field, choices in _CHOICES.items():
         if field in container and container[field] not in choices:
-            raise ManifestError(f"{path}.{field}: must be one of {', '.join(choices)}, got {container[field]!r}")
+            raise ManifestError(
+                f"{path}.{field}: must be one of {', '.join(choices)}, got {container[field]!r}"
+            )
     for index, variable in enumerate(container.get("env", ())):
         _check_variable(variable, f"{path}.env[{index}]")
     mount_paths: set[str] = set()
@@ -142,11 +151,15 @@ def _check_container(container: Fields, volumes: set[str], path: str) -> None:
 def _check_variable(variable: Fields, path: str) -> None:
     name = variable.get("name", "")
     if not name or "=" in name or not (name.isascii() and name.isprintable()):
-        raise ManifestError(f"{path}.name: must be printable ASCII text without an equals sign, got {name!r}")
+        raise ManifestError(
+            f"{path}.name: must be printable ASCII text without an equals sign, got {name!r}"
+        )
     if "valueFrom" not in variable:
         return
     if variable.get("value") or len(variable["valueFrom"]) != 1:
-        raise ManifestError(f"{path}: must have either a value, or a valueFrom with one source; remove the others")
+        raise ManifestError(
+            f"{path}: must have either a value, or a valueFrom with one source; remove the others"
+        )
 
 
 def _check_mount(mount: Fields, volumes: set[str], mount_paths: set[str], path: str) -> None:
@@ -155,14 +168,20 @@ def _check_mount(mount: Fields, volumes: set[str], mount_paths: set[str], path: 
         remedy = "add it to the pod's volumes"
         if mount.get("name") == inline.WORKSPACE_VOLUME:
             remedy = "add a workspace to the template"
-        raise ManifestError(f"{path}.name: there is no volume named {mount.get('name')!r}; {remedy}")
+        raise ManifestError(
+            f"{path}.name: there is no volume named {mount.get('name')!r}; {remedy}"
+        )
     if not mount.get("mountPath"):
         raise ManifestError(f"{path}.mountPath: is required; add it")
     if mount["mountPath"] in mount_paths:
-        raise ManifestError(f"{path}.mountPath: another volume is mounted there; choose another path")
+        raise ManifestError(
+            f"{path}.mountPath: another volume is mounted there; choose another path"
+        )
     mount_paths.add(mount["mountPath"])
     if mount.get("subPath") and mount.get("subPathExpr"):
-        raise ManifestError(f"{path}.subPathExpr: cannot be combined with subPath; remove one of them")
+        raise ManifestError(
+            f"{path}.subPathExpr: cannot be combined with subPath; remove one of them"
+        )
     for field in ("subPath", "subPathExpr"):
         if mount.get(field):
             _check_relative(mount[field], f"{path}.{field}:")
@@ -171,7 +190,9 @@ def _check_mount(mount: Fields, volumes: set[str], mount_paths: set[str], path: 
 def _check_relative(relative: str, subject: str) -> None:
     """Raise ManifestError if a path is empty, is absolute or contains "..". The message starts with `subject`."""
     if not relative or relative.startswith("/") or ".." in relative.split("/"):
-        raise ManifestError(f"{subject} must be relative, and must not contain '..', got {relative!r}")
+        raise ManifestError(
+            f"{subject} must be relative, and must not contain '..', got {relative!r}"
+        )
 
 
 def _check_resources(resources: Fields, path: str) -> None:
@@ -182,4 +203,6 @@ def _check_resources(resources: Fields, path: str) -> None:
         if limit is None or "$(" in f"{request}{limit}":
             continue
         if _exact(request) > _exact(limit):
-            raise ManifestError(f"{path}.requests.{name}: {request} exceeds the limit of {limit}; lower it")
+            raise ManifestError(
+                f"{path}.requests.{name}: {request} exceeds the limit of {limit}; lower it"
+            )

@@ -5,7 +5,12 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-_KEYS: Final = {"env": "name", "volumes": "name", "imagePullSecrets": "name", "volumeMounts": "mountPath"}
+_KEYS: Final = {
+    "env": "name",
+    "volumes": "name",
+    "imagePullSecrets": "name",
+    "volumeMounts": "mountPath",
+}
 """The lists in which a step's item replaces the default item with the same key. Other lists are replaced whole."""
 _VARIABLE: Final = re.compile(r"\$\$|\$\(([^()$]+)\)")
 
@@ -13,7 +18,9 @@ _VARIABLE: Final = re.compile(r"\$\$|\$\(([^()$]+)\)")
 def merge(own: Any, default: Any, field: str = "") -> Any:
     """Return a pod template, or one of its fields, with the defaults filled in. Neither argument is modified."""
     if isinstance(own, dict) and isinstance(default, dict):
-        return default | {name: merge(value, default.get(name), name) for name, value in own.items()}
+        return default | {
+            name: merge(value, default.get(name), name) for name, value in own.items()
+        }
     if not (_is_objects(own) and _is_objects(default)):
         return own
     if field == "initContainers":
@@ -21,7 +28,10 @@ def merge(own: Any, default: Any, field: str = "") -> Any:
     if field == "containers":
         # The step's containers come first, because the first one provides the result.
         unused = {str(item.get("name")): item for item in default}
-        return [*(merge(item, unused.pop(str(item.get("name")), None)) for item in own), *unused.values()]
+        return [
+            *(merge(item, unused.pop(str(item.get("name")), None)) for item in own),
+            *unused.values(),
+        ]
     if field in _KEYS:
         items = {str(item.get(_KEYS[field])): item for item in (*default, *own)}
         return _take_in_order(list(items), items) if field == "env" else list(items.values())
@@ -34,7 +44,11 @@ def without_mounts(value: Any, volume: str, field: str = "") -> Any:
         return {name: without_mounts(item, volume, name) for name, item in value.items()}
     if not _is_objects(value):
         return value
-    return [without_mounts(item, volume) for item in value if field != "volumeMounts" or item.get("name") != volume]
+    return [
+        without_mounts(item, volume)
+        for item in value
+        if field != "volumeMounts" or item.get("name") != volume
+    ]
 
 
 def _in_default_order(own: list[Any], default: list[Any]) -> list[Any]:
@@ -54,7 +68,10 @@ def _take_in_order(names: list[str], variables: dict[str, Any]) -> list[Any]:
     ordered = []
     for name in names:
         if (variable := variables.pop(name, None)) is not None:
-            ordered += [*_take_in_order(_VARIABLE.findall(str(variable.get("value"))), variables), variable]
+            ordered += [
+                *_take_in_order(_VARIABLE.findall(str(variable.get("value"))), variables),
+                variable,
+            ]
     return ordered
 
 

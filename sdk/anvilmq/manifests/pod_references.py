@@ -1,7 +1,8 @@
 """References in the pod of a step, such as `$(params.day)` in the value of a variable.
 
-The broker never sees a pod. The converter therefore copies each reference into a reserved object in the step's data,
-where the broker resolves it like any other. The runner takes that object out again, and fills in the pod from it.
+The broker never sees a pod. The converter therefore copies each reference into a reserved object in
+the step's data, where the broker resolves it like any other. The runner takes that object out
+again, and fills in the pod from it.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ RESERVED: Final = "anvilmq.io/references"
 TEXT_HEADER: Final = "anvilmq-text-references"
 """The header with a digest of the references that stay as text in a job's pod. Releases before 0.5 did not set it."""
 _ROOTS: Final = "|".join(
-    re.escape(root) + ("" if grammar.parse_if_valid(root) else r"(?=\.)") for root in (*grammar.ROOTS, "params", "run")
+    re.escape(root) + ("" if grammar.parse_if_valid(root) else r"(?=\.)")
+    for root in (*grammar.ROOTS, "params", "run")
 )
 REFERENCE: Final = re.compile(rf"\$\$|\$\(((?:data|{_ROOTS})(?:\.[^.()$]+)*)\)")
 """Matches a reference. It also consumes $$, which is how Kubernetes escapes one."""
@@ -69,7 +71,11 @@ class Slot(NamedTuple):
     @property
     def kind(self) -> str:
         """The kind of value, or an empty string if references do not work here."""
-        if self.lists and (name := allowed_names.list_for(self.path)) in self.lists and self.references:
+        if (
+            self.lists
+            and (name := allowed_names.list_for(self.path)) in self.lists
+            and self.references
+        ):
             return "image" if name == "images" and TAGGED_IMAGE.fullmatch(self.text) else "name"
         match self.path[3:] if self.container else ():
             case ("env", int(), "value"):
@@ -86,7 +92,11 @@ class Slot(NamedTuple):
     def references(self) -> list[str]:
         """Its references, apart from those that Kubernetes replaces with one of the container's variables."""
         env = self.container.get("env")
-        variables = [item.get("name") for item in env if isinstance(item, dict)] if isinstance(env, list) else []
+        variables = (
+            [item.get("name") for item in env if isinstance(item, dict)]
+            if isinstance(env, list)
+            else []
+        )
         matches = REFERENCE.finditer(self.text)
         return [match[0] for match in matches if match[1] and match[1] not in variables]
 
@@ -101,7 +111,8 @@ class Plan(NamedTuple):
 
     Attributes:
         reserved: The reserved object of each step that needs one, by the step's name.
-        warnings: One message for each reference that stays as text, or that can skip a step unexpectedly.
+        warnings: One message for each reference that stays as text, or that can skip a step
+            unexpectedly.
         digests: The value of TEXT_HEADER for each step that has a pod.
     """
 
@@ -118,14 +129,24 @@ def slots(handler: Any, lists: Collection[str] = (), *, containing: str = "$(") 
         if isinstance(value, str) and containing in value:
             yield slot._replace(lists=lists)
         elif isinstance(value, dict):
-            is_container = len(slot.path) == 3 and slot.path[:2] in (("spec", "containers"), ("spec", "initContainers"))
+            is_container = len(slot.path) == 3 and slot.path[:2] in (
+                ("spec", "containers"),
+                ("spec", "initContainers"),
+            )
             container = value if is_container else slot.container
             for key, item in reversed(value.items()):
-                stack.append((item, Slot((*slot.path, key), value, container, f"{slot.field}.{key}")))
+                stack.append(
+                    (item, Slot((*slot.path, key), value, container, f"{slot.field}.{key}"))
+                )
         elif isinstance(value, list):
             for index, item in reversed(list(enumerate(value))):
                 label = item.get("name", index) if isinstance(item, dict) else index
-                stack.append((item, Slot((*slot.path, index), value, slot.container, f"{slot.field}[{label}]")))
+                stack.append(
+                    (
+                        item,
+                        Slot((*slot.path, index), value, slot.container, f"{slot.field}[{label}]"),
+                    )
+                )
 
 
 def is_data(reference: str) -> bool:
@@ -156,18 +177,25 @@ def plan(spec: specs.TemplateSpec) -> Plan:
         reserved_object, step_warnings = _plan_step(field, step, spec, outline, dependencies)
         warnings += step_warnings
         # The object maps a reference to itself if it is replaced, and else to its escaped form.
-        kept_as_text = [reference for reference, value in reserved_object.items() if value != reference]
+        kept_as_text = [
+            reference for reference, value in reserved_object.items() if value != reference
+        ]
         has_replaced_references = len(kept_as_text) < len(reserved_object)
         if has_replaced_references:
             reserved[step.name] = reserved_object
         if step.job.http is None:
-            # The runner compares this digest with the pod that it renders, to detect an edit during a run.
+            # The runner compares this digest with the pod that it renders, to detect an edit during
+            # a run.
             digests[step.name] = digest(kept_as_text)
     return Plan(reserved=reserved, warnings=list(dict.fromkeys(warnings)), digests=digests)
 
 
 def _plan_step(
-    field: str, step: specs.Step, spec: specs.TemplateSpec, outline: Outline, dependencies: Mapping[str, set[str]]
+    field: str,
+    step: specs.Step,
+    spec: specs.TemplateSpec,
+    outline: Outline,
+    dependencies: Mapping[str, set[str]],
 ) -> tuple[dict[str, str], list[str]]:
     """Return the reserved object for a step's pod or HTTP request, and its references' warnings.
 
@@ -219,21 +247,29 @@ def scheduler_warnings(job: specs.JobTemplate) -> list[str]:
         where = f"jobTemplate.{'http' if job.http else 'pod'}{slot.field}"
         remedy = "only the steps of a FlowTemplate can use it"
         warnings += _misplaced(slot, where)
-        warnings += (f"{where}: {text} stays as text, because {remedy}" for text in slot.flow_references)
+        warnings += (
+            f"{where}: {text} stays as text, because {remedy}" for text in slot.flow_references
+        )
     return warnings
 
 
 def rejection_remedy(pod: Any, rejection: str) -> str:
     """Return a remedy to append to a message in which Kubernetes rejects a name that has a reference, or ""."""
     for slot in slots(pod):
-        if slot.references and slot.text in rejection and (name := allowed_names.list_for(slot.path)):
+        if (
+            slot.references
+            and slot.text in rejection
+            and (name := allowed_names.list_for(slot.path))
+        ):
             return f"; to use a reference in this field, list the possible values in allowedNames.{name}"
     return ""
 
 
 def attach(data: bytes, values: Mapping[str, str]) -> bytes:
     """Add the reserved object to a step's data, which is empty or a JSON object. Every other byte is kept."""
-    member = _PREFIX.encode() + msgspec.json.encode({**values, **({} if data else {_NO_DATA: ""})}, order="sorted")
+    member = _PREFIX.encode() + msgspec.json.encode(
+        {**values, **({} if data else {_NO_DATA: ""})}, order="sorted"
+    )
     before, _, after = (data or b"{}").partition(b"{")
     return b"%s{%s%s%s" % (before, member, b"" if after.lstrip().startswith(b"}") else b",", after)
 
@@ -250,24 +286,31 @@ def detach(payload: str) -> tuple[str, dict[str, msgspec.Raw] | None]:
         return "", values
     member = _PREFIX + reserved.decode() + ("," if members else "")
     # The object has moved if someone has edited the job.
-    return payload.replace(member, "", 1) if f"{{{member}" in payload else msgspec.json.encode(members).decode(), values
+    return payload.replace(member, "", 1) if f"{{{member}" in payload else msgspec.json.encode(
+        members
+    ).decode(), values
 
 
 def _check_allowed_names(spec: specs.TemplateSpec) -> None:
     for name, patterns in spec.allowed_names.items():
         if not patterns:
-            raise specs.ManifestError(f"allowedNames.{name}: must not be empty; add a name, or remove the list")
+            raise specs.ManifestError(
+                f"allowedNames.{name}: must not be empty; add a name, or remove the list"
+            )
     for index, pattern in enumerate(spec.allowed_names.get("images", ())):
         if not allowed_names.IMAGE_PATTERN.fullmatch(pattern):
-            remedy = "must be * or start with a registry's host, as in registry.example.com/builders/*"
+            remedy = (
+                "must be * or start with a registry's host, as in registry.example.com/builders/*"
+            )
             raise specs.ManifestError(f"allowedNames.images[{index}]: {remedy}")
 
 
 def _misplaced(slot: Slot, where: str) -> Iterator[str]:
     """Warn of the references in one string of a pod or a request that cannot be replaced where they are written.
 
-    `slot` is that string, and `where` is its path. `slot.kind` names the kind of field, such as "variable" for the value
-    of an environment variable. It is empty if the field does not support references.
+    `slot` is that string, and `where` is its path. `slot.kind` names the kind of field, such as
+    "variable" for the value of an environment variable. It is empty if the field does not support
+    references.
     """
     if slot.kind == "image" and slot.references and not TAGGED_IMAGE.fullmatch(slot.text):
         yield f"{where}: only the tag or digest can be a reference, unless a FlowTemplate has allowedNames.images"
@@ -286,7 +329,8 @@ def _misplaced(slot: Slot, where: str) -> Iterator[str]:
     for reference in slot.references:
         if foreign_references.found_in(reference):
             continue  # It has a warning of its own.
-        # Warn only of text that is clearly meant as a reference. In a script, $(run.sh) is a shell command.
+        # Warn only of text that is clearly meant as a reference. In a script, $(run.sh) is a shell
+        # command.
         reference_name = reference.removeprefix("$(").removesuffix(")")
         if is_data(reference) or reference_name.startswith("steps.") or is_valid(reference_name):
             yield f"{where}: {reference} stays as text; {remedy}"
@@ -300,15 +344,21 @@ def is_valid(name: str) -> bool:
     return grammar.parse_if_valid(name) is not None
 
 
-def _inherited_skip(reference: str, step: specs.Step, spec: specs.TemplateSpec, where: str) -> Iterator[str]:
+def _inherited_skip(
+    reference: str, step: specs.Step, spec: specs.TemplateSpec, where: str
+) -> Iterator[str]:
     """Warn if only podDefaults makes a step that handles failure need the result of another step."""
     assert step.job is not None
     parsed = grammar.parse(reference[2:-1])
     if not parsed or not parsed.step or parsed.optional or parsed.part != "result":
         return
     is_own = any(reference in slot.references for slot in slots(step.job.http or step.job.pod))
-    if not is_own and (step.run_if in ("Failed", "Finished") or any(step is one for one in spec.finally_steps)):
-        optional = reference.replace(f"steps.{parsed.step}.result", f"steps.{parsed.step}.result?", 1)
+    if not is_own and (
+        step.run_if in ("Failed", "Finished") or any(step is one for one in spec.finally_steps)
+    ):
+        optional = reference.replace(
+            f"steps.{parsed.step}.result", f"steps.{parsed.step}.result?", 1
+        )
         yield (
             f"{where}: step {step.name!r} inherits {reference} from podDefaults, so it is skipped unless step "
             f"{parsed.step!r} succeeds; override the value in this step, or write {optional}"
@@ -343,7 +393,8 @@ def _obstacle(
 ) -> str:
     """Return why the broker cannot resolve a reference for a step, with a remedy, or "" if it can.
 
-    `outline` knows the template's steps, loops and clean-up steps. `dependencies` has the steps that each one waits for.
+    `outline` knows the template's steps, loops and clean-up steps. `dependencies` has the steps
+    that each one waits for.
     """
     assert step.job is not None
     name = reference.removeprefix("$(").removesuffix(")")

@@ -43,7 +43,9 @@ def check(value: Any, name: str, path: str) -> Any:
 
 @functools.cache
 def _schemas() -> dict[str, Schema]:
-    schemas: dict[str, Schema] = json.loads(resources.files(__package__).joinpath("schemas.json").read_bytes())
+    schemas: dict[str, Schema] = json.loads(
+        resources.files(__package__).joinpath("schemas.json").read_bytes()
+    )
     return schemas
 
 
@@ -55,7 +57,9 @@ def _check(value: Any, schema: Schema, path: str) -> Any:
         return value  # A free-form field accepts anything.
     _check_type(value, schema["type"], path)
     if "enum" in schema and value not in schema["enum"]:
-        raise ManifestError(f"{path}: must be one of {', '.join(map(str, schema['enum']))}, got {value!r}")
+        raise ManifestError(
+            f"{path}: must be one of {', '.join(map(str, schema['enum']))}, got {value!r}"
+        )
     if schema["type"] == "quantity":
         _check_quantity(value, path)
     elif isinstance(value, dict):
@@ -84,11 +88,15 @@ def _check_type(value: Any, type_name: str, path: str) -> None:
 def _check_quantity(value: object, path: str) -> None:
     # The runner checks a quantity after it has replaced its references.
     if "$(" not in str(value) and not QUANTITY.fullmatch(str(value)):
-        raise ManifestError(f"{path}: {value!r} is not a quantity; write a value such as 500m, 1G or 1Gi")
+        raise ManifestError(
+            f"{path}: {value!r} is not a quantity; write a value such as 500m, 1G or 1Gi"
+        )
 
 
 def _check_string(value: str, schema: Schema, path: str) -> None:
-    _check_range(len(value), schema.get("minLength"), schema.get("maxLength"), f"{path}: its length must be")
+    _check_range(
+        len(value), schema.get("minLength"), schema.get("maxLength"), f"{path}: its length must be"
+    )
     if "pattern" not in schema:
         return
     # Python's $ also matches before a final line break, so use \Z to match as the API server does.
@@ -105,8 +113,15 @@ def _check_range(number: float, least: float | None, most: float | None, subject
 
 
 def _check_list(items: list[Any], schema: Schema, path: str) -> list[Any]:
-    _check_range(len(items), schema.get("minItems"), schema.get("maxItems"), f"{path}: its number of items must be")
-    checked = [_check(item, schema["items"], f"{path}[{index}]") for index, item in enumerate(items)]
+    _check_range(
+        len(items),
+        schema.get("minItems"),
+        schema.get("maxItems"),
+        f"{path}: its number of items must be",
+    )
+    checked = [
+        _check(item, schema["items"], f"{path}[{index}]") for index, item in enumerate(items)
+    ]
     if schema.get("uniqueItems"):
         for index, item in enumerate(checked):
             if item in checked[:index]:
@@ -116,14 +131,18 @@ def _check_list(items: list[Any], schema: Schema, path: str) -> list[Any]:
 
 def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str, Any]:
     """Validate a mapping's fields, and return them without the null ones. Raises ManifestError."""
-    _check_range(len(fields), None, schema.get("maxProperties"), f"{path}: its number of entries must be")
+    _check_range(
+        len(fields), None, schema.get("maxProperties"), f"{path}: its number of entries must be"
+    )
     known = schema.get("properties", {})
     checked = {}
     for name, value in fields.items():
         field_schema = known.get(name, schema.get("additionalProperties"))
         if field_schema is None:
             raise ManifestError(f"{path}.{name}: unknown field; {_suggestion(name, list(known))}")
-        is_job_payload = name == "data" and "dataJSON" in known  # Only a job has both of these fields.
+        is_job_payload = (
+            name == "data" and "dataJSON" in known
+        )  # Only a job has both of these fields.
         if is_job_payload:
             _check_payload(value, f"{path}.data")
         # Null is a real value in free-form fields such as `data`, whose schema is empty.

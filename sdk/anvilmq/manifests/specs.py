@@ -1,6 +1,7 @@
 """Typed versions of the `spec` section of JobScheduler, FlowTemplate and Queue manifests.
 
-The CRDs document the individual fields. Unknown fields are ignored here so that the operator tolerates a newer CRD.
+The CRDs document the individual fields. Unknown fields are ignored here so that the operator
+tolerates a newer CRD.
 """
 
 from __future__ import annotations
@@ -215,7 +216,9 @@ class Concurrency(_Spec, frozen=True):
     timeout_seconds: PositiveSeconds = 0
 
 
-NameList = Literal["images", "secrets", "configMaps", "claims", "serviceAccounts", "nodes", "labels"]
+NameList = Literal[
+    "images", "secrets", "configMaps", "claims", "serviceAccounts", "nodes", "labels"
+]
 
 
 class TemplateSpec(_Spec, frozen=True):
@@ -240,7 +243,11 @@ class TemplateSpec(_Spec, frozen=True):
     def steps_by_field(self) -> dict[str, Step]:
         """Every step, including the clean-up steps, by its path in the manifest."""
         lists = {"steps": self.steps, "finally": self.finally_steps}
-        return {f"{field}[{index}]": step for field, steps in lists.items() for index, step in enumerate(steps)}
+        return {
+            f"{field}[{index}]": step
+            for field, steps in lists.items()
+            for index, step in enumerate(steps)
+        }
 
 
 class RateLimit(_Spec, frozen=True):

@@ -12,7 +12,8 @@ _NUMBERED_LISTS: Final = ("steps", "finally", "nodes", "params")
 def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
     """Yield the path and the text of each string inside a value, in document order.
 
-    `field` is the path of the value itself. A path looks like `steps[0].job.pod.spec.containers[main].image`.
+    `field` is the path of the value itself. A path looks like
+    `steps[0].job.pod.spec.containers[main].image`.
     """
     stack = [(field, value)]
     while stack:
@@ -23,14 +24,18 @@ def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
             prefix = f"{field}." if field else ""
             stack += [(f"{prefix}{key}", item) for key, item in reversed(value.items())]
         elif isinstance(value, list | tuple):
-            items = [(f"{field}[{_label(field, index, item)}]", item) for index, item in enumerate(value)]
+            items = [
+                (f"{field}[{_label(field, index, item)}]", item) for index, item in enumerate(value)
+            ]
             stack += reversed(items)
 
 
 def _label(field: str, index: int, item: Any) -> object:
     """Return the name or the index that identifies an item of the list at `field`, as in `containers[main]`."""
     if field in _NUMBERED_LISTS:
-        return index  # Errors identify the items of these lists by position, even if they have names.
+        return (
+            index  # Errors identify the items of these lists by position, even if they have names.
+        )
     if isinstance(item, dict):
         return item.get("name", index)
     return index

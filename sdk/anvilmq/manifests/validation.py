@@ -1,7 +1,8 @@
 """Checks that apply to schedule, flow and queue files. In a cluster, the API server does this job.
 
-A document is a Kubernetes manifest, a bare spec with `name` and `description` added, or the protobuf JSON that a `get`
-command prints. Every function here raises ManifestError for invalid input.
+A document is a Kubernetes manifest, a bare spec with `name` and `description` added, or the
+protobuf JSON that a `get` command prints. Every function here raises ManifestError for invalid
+input.
 """
 
 from __future__ import annotations
@@ -55,12 +56,18 @@ def is_manifest(document: Any) -> bool:
     return "kind" in document or "apiVersion" in document
 
 
-def from_manifest(document: dict[str, Any], kind: str, spec_type: type[T], build: Callable[[str, T], M]) -> M:
+def from_manifest(
+    document: dict[str, Any], kind: str, spec_type: type[T], build: Callable[[str, T], M]
+) -> M:
     """Check a manifest's top-level fields, then call `build` with its name and spec."""
     if (document.get("kind"), document.get("apiVersion")) != (kind, API_VERSION):
         actual = f"{document.get('kind')} ({document.get('apiVersion')})"
         is_cronjob = document.get("kind") == "CronJob"
-        remedy = "convert it with `anvilmq import cronjobs`" if is_cronjob else "use kubectl for other resources"
+        remedy = (
+            "convert it with `anvilmq import cronjobs`"
+            if is_cronjob
+            else "use kubectl for other resources"
+        )
         raise ManifestError(f"expected a {kind} ({API_VERSION}), got {actual}; {remedy}")
     reject_unknown(document, ("apiVersion", "kind", "metadata", "spec", "status"))
     metadata = document.get("metadata")
@@ -78,7 +85,9 @@ def from_proto_json(document: dict[str, Any], message: M, writable: Collection[s
     """Fill a message from the writable fields of its JSON form, ignoring the fields that the broker sets."""
     reject_unknown(document, [field.json_name for field in message.DESCRIPTOR.fields])
     try:
-        return json_format.ParseDict({key: document[key] for key in writable if key in document}, message)
+        return json_format.ParseDict(
+            {key: document[key] for key in writable if key in document}, message
+        )
     except json_format.ParseError as error:
         raise ManifestError(str(error).partition("\n")[0]) from error
 
@@ -102,7 +111,10 @@ def without_empty_fields(value: Any, spec_type: type[Any]) -> Any:
 def check_name(name: str, path: str = "name") -> None:
     """Check the name of a queue, schedule or template."""
     if not option_values.is_queue_name(name):
-        raise _error_at(path, f"{name!r} must be 1-128 characters from A-Z a-z 0-9 _ . : - and not start with . : -")
+        raise _error_at(
+            path,
+            f"{name!r} must be 1-128 characters from A-Z a-z 0-9 _ . : - and not start with . : -",
+        )
 
 
 def check_job(job: JobTemplate | JobSpec, path: str) -> None:
@@ -111,10 +123,14 @@ def check_job(job: JobTemplate | JobSpec, path: str) -> None:
         job = inline.resolve(job, "derived", "derived", path)
     check_name(job.queue, f"{path}.queue")
     if not option_values.is_job_name(job.name):
-        raise ManifestError(f"{path}.name: {job.name!r} must be 1-128 bytes without control characters")
+        raise ManifestError(
+            f"{path}.name: {job.name!r} must be 1-128 bytes without control characters"
+        )
     if isinstance(job, JobTemplate) and job.data_json is not None:
         if job.data is not msgspec.UNSET:
-            raise ManifestError(f"{path}.dataJSON: cannot be combined with data; remove one of them")
+            raise ManifestError(
+                f"{path}.dataJSON: cannot be combined with data; remove one of them"
+            )
         try:
             msgspec.json.decode(job.data_json)
         except (msgspec.DecodeError, RecursionError) as error:
@@ -123,7 +139,8 @@ def check_job(job: JobTemplate | JobSpec, path: str) -> None:
 
 def check_template(spec: TemplateSpec) -> None:
     """Check each job of a template, and that its tree of nodes is not too deep to encode."""
-    # Parents are listed before their children, which the converter enforces. The root's parent is None.
+    # Parents are listed before their children, which the converter enforces. The root's parent is
+    # None.
     depths: dict[str | None, int] = {}
     for index, node in enumerate(spec.nodes):
         check_job(node.job, f"nodes[{index}].job")
@@ -148,7 +165,9 @@ def check_scheduler(spec: SchedulerSpec) -> None:
 
 def _check_timing(spec: SchedulerSpec) -> None:
     if (spec.schedule is None) == (spec.every_seconds is None):
-        raise ManifestError('schedule: set exactly one of schedule (such as "0 2 * * *") and everySeconds')
+        raise ManifestError(
+            'schedule: set exactly one of schedule (such as "0 2 * * *") and everySeconds'
+        )
     if spec.schedule is not None:
         if "TZ=" in spec.schedule.upper():
             raise ManifestError("schedule: cannot include a time zone; set timeZone instead")
@@ -159,9 +178,13 @@ def _check_timing(spec: SchedulerSpec) -> None:
             raise ManifestError("offsetSeconds: can only be used with everySeconds")
     if spec.every_seconds is not None:
         if spec.time_zone not in {"", "Etc/UTC"}:
-            raise ManifestError("timeZone: everySeconds always uses UTC; remove timeZone or use schedule instead")
+            raise ManifestError(
+                "timeZone: everySeconds always uses UTC; remove timeZone or use schedule instead"
+            )
         if spec.offset_seconds >= spec.every_seconds:
-            raise ManifestError(f"offsetSeconds: must be less than everySeconds ({spec.every_seconds})")
+            raise ManifestError(
+                f"offsetSeconds: must be less than everySeconds ({spec.every_seconds})"
+            )
 
 
 def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
@@ -184,7 +207,9 @@ def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
                 if item is not None or isinstance(types[key], inspect.AnyType)
             }
         case inspect.StructType(cls=cls), _ if cls is When:
-            raise _error_at(path, "must be a mapping, such as {value: $(steps.check.result), in: [true]}")
+            raise _error_at(
+                path, "must be a mapping, such as {value: $(steps.check.result), in: [true]}"
+            )
         case inspect.StructType(fields=fields), _:
             names = ", ".join(field.encode_name for field in fields)
             raise _error_at(path, f"must be a mapping with the fields {names}")

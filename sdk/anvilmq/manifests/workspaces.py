@@ -13,8 +13,10 @@ class Outline(NamedTuple):
 
     Attributes:
         workspace: The field as it was written.
-        nested: The name of the template that each template step runs, and whether the step is a loop.
-        calls: The name of the template that each template step runs, and the parameters that it passes.
+        nested: The name of the template that each template step runs, and whether the step is a
+            loop.
+        calls: The name of the template that each template step runs, and the parameters that it
+            passes.
         slot_name: The value of `concurrency.name`, if it is set.
         slot_key: The value of `concurrency.key`, if it is set.
     """
@@ -59,7 +61,9 @@ def sharing_warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[s
             continue
         runs[name] = runs.get(name, 0) + 1 + is_repeated
         if templates[name].workspace is None:
-            pending += ((inner, is_loop or runs[name] > 1) for inner, is_loop in templates[name].nested)
+            pending += (
+                (inner, is_loop or runs[name] > 1) for inner, is_loop in templates[name].nested
+            )
         elif any(_sized(name, templates, set(), shared_only=True)):
             askers.add(name)
     if sum(runs[name] for name in askers) < 2:
@@ -78,7 +82,11 @@ def describe_sharing(templates: str) -> str:
 
 def replacement_warnings(name: str, templates: Mapping[str, Outline]) -> list[str]:
     """Warn a scheduler that replaces the runs of a template, if each of them leaves a volume for the default time."""
-    keepers = [one for one, workspace in _sized(name, templates, set()) if "keepFailedSeconds" not in workspace]
+    keepers = [
+        one
+        for one, workspace in _sized(name, templates, set())
+        if "keepFailedSeconds" not in workspace
+    ]
     return [
         "spec.concurrencyPolicy: each run that is replaced keeps its workspace for a day; set "
         f"workspace.keepFailedSeconds in FlowTemplate {one}"
@@ -87,7 +95,12 @@ def replacement_warnings(name: str, templates: Mapping[str, Outline]) -> list[st
 
 
 def _sized(
-    name: str, templates: Mapping[str, Outline], seen: set[str], *, shared_only: bool = False, is_sized: bool = False
+    name: str,
+    templates: Mapping[str, Outline],
+    seen: set[str],
+    *,
+    shared_only: bool = False,
+    is_sized: bool = False,
 ) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """Yield the templates at or below this one whose workspace configures a claim."""
     if name in seen or name not in templates:
@@ -99,4 +112,10 @@ def _sized(
     if workspace.get("size") and (workspace.get("private") or not is_sized):
         yield name, workspace
     for inner, _ in templates[name].nested:
-        yield from _sized(inner, templates, seen, shared_only=shared_only, is_sized=is_sized or "size" in workspace)
+        yield from _sized(
+            inner,
+            templates,
+            seen,
+            shared_only=shared_only,
+            is_sized=is_sized or "size" in workspace,
+        )

@@ -1,6 +1,7 @@
 """Parses YAML the way kubectl does, with limits on nesting and alias expansion.
 
-One difference is deliberate. The single letters y and n stay strings, so that `{x: 1, y: 2}` keeps its keys.
+One difference is deliberate. The single letters y and n stay strings, so that `{x: 1, y: 2}` keeps
+its keys.
 """
 
 from __future__ import annotations
@@ -20,17 +21,19 @@ _SECRET: Final = re.compile(rb"kind[\"']?\s*:\s*[\"']?Secret\b")
 _TAG: Final = "tag:yaml.org,2002:"
 _NUMBER_TAG: Final = "!number"
 _NUMBER: Final = re.compile(
-    r"[-+]?(0[xob][0-9a-f_]+|(\.\d[\d_]*|\d[\d_]*(\.[\d_]*)?)(e[-+]?\d+)?|\.inf|\.nan)$", re.IGNORECASE | re.ASCII
+    r"[-+]?(0[xob][0-9a-f_]+|(\.\d[\d_]*|\d[\d_]*(\.[\d_]*)?)(e[-+]?\d+)?|\.inf|\.nan)$",
+    re.IGNORECASE | re.ASCII,
 )
 
 
 def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
     """Parse every document in a file. Raises ValueError if the file is invalid or exceeds a limit.
 
-    A repeated key is an error too. If `duplicates` is given, one below the top level only adds a warning to that list,
-    and its last value applies, as it does in Helm.
+    A repeated key is an error too. If `duplicates` is given, one below the top level only adds a
+    warning to that list, and its last value applies, as it does in Helm.
     """
-    # PyYAML takes a loader class, not an instance, so the options of this call go into a new subclass.
+    # PyYAML takes a loader class, not an instance, so the options of this call go into a new
+    # subclass.
     loader = type("_Loader", (_Loader,), {"duplicates": duplicates, "hides_keys": has_secret(data)})
     try:
         _check_limits(data)
@@ -39,7 +42,9 @@ def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
         if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark and has_secret(data):
             # PyYAML's message quotes the line, which may hold a Secret's value.
             position = f"line {error.problem_mark.line + 1}, column {error.problem_mark.column + 1}"
-            raise ValueError(f"invalid YAML at {position}; check its indentation and its quotes") from None
+            raise ValueError(
+                f"invalid YAML at {position}; check its indentation and its quotes"
+            ) from None
         detail = " ".join(str(error).replace('in "<byte string>",', "at").split())
         if "scanning an alias" in detail or "undefined alias" in detail:
             detail += '. Put a value that starts with * in quotes, as in "*/5 * * * *"'
@@ -54,8 +59,16 @@ def has_secret(data: bytes) -> bool:
 def lines_with_booleans(data: bytes) -> list[int]:
     """Return the numbers of the lines in which kubectl would read a boolean where `load_all` reads a string."""
     with suppress(yaml.YAMLError):  # Some JSON is not valid YAML.
-        scalars = (event for event in yaml.parse(data, yaml.SafeLoader) if isinstance(event, yaml.ScalarEvent))
-        marks = (one.start_mark for one in scalars if one.implicit[0] and one.value in ("y", "Y", "n", "N"))
+        scalars = (
+            event
+            for event in yaml.parse(data, yaml.SafeLoader)
+            if isinstance(event, yaml.ScalarEvent)
+        )
+        marks = (
+            one.start_mark
+            for one in scalars
+            if one.implicit[0] and one.value in ("y", "Y", "n", "N")
+        )
         return sorted({mark.line + 1 for mark in marks if mark})
     return []
 
@@ -63,7 +76,8 @@ def lines_with_booleans(data: bytes) -> list[int]:
 def _check_limits(data: bytes) -> None:
     """Raise ValueError if the file is nested too deeply, or would be too large once its aliases are expanded.
 
-    This reads only parser events, so no values are built. A size is a number of values and a number of characters.
+    This reads only parser events, so no values are built. A size is a number of values and a number
+    of characters.
     """
     values = 0
     characters = 0
@@ -92,7 +106,9 @@ def _check_limits(data: bytes) -> None:
             raise _error_at(event, f"values are nested more than {MAX_DEPTH} levels deep")
         if values > MAX_VALUES or characters > MAX_BYTES:
             limits = f"{MAX_VALUES:,} values or {MAX_BYTES >> 20} MiB"
-            raise _error_at(event, f"the file expands to more than {limits}; split it or use fewer aliases")
+            raise _error_at(
+                event, f"the file expands to more than {limits}; split it or use fewer aliases"
+            )
 
 
 class _Loader(yaml.SafeLoader):
@@ -102,10 +118,11 @@ class _Loader(yaml.SafeLoader):
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         """Compose a mapping, turn its number and boolean keys into strings, and report its duplicate keys.
 
-        A duplicate raises ValueError. If the caller has set `duplicates` to a list, a nested one adds a warning there
-        instead.
+        A duplicate raises ValueError. If the caller has set `duplicates` to a list, a nested one
+        adds a warning there instead.
         """
-        # Merges (`<<`) are expanded later, so a key that overrides a merged one does not count as a duplicate.
+        # Merges (`<<`) are expanded later, so a key that overrides a merged one does not count as a
+        # duplicate.
         node = super().compose_mapping_node(anchor)
         seen: set[str] = set()
         for index, (key, value) in enumerate(node.value):
@@ -119,12 +136,17 @@ class _Loader(yaml.SafeLoader):
             if key.value in seen:
                 # In a file with a Secret, give only the key's position. YAML can misread part of an
                 # unquoted password as a key, and the message must not reveal it.
-                label = f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
-                # A repeated top-level key means that two documents lack a separator, so one of them would be lost.
+                label = (
+                    f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
+                )
+                # A repeated top-level key means that two documents lack a separator, so one of them
+                # would be lost.
                 is_top_level = key.start_mark.column == 0
                 if self.duplicates is None or is_top_level:
                     raise _error_at(key, f"duplicate key {label}; remove one of them")
-                self.duplicates.append(str(_error_at(key, f"duplicate key {label}; its last value applies")))
+                self.duplicates.append(
+                    str(_error_at(key, f"duplicate key {label}; its last value applies"))
+                )
             seen.add(key.value)
         return node
 
@@ -135,15 +157,20 @@ class _Loader(yaml.SafeLoader):
         except (ValueError, LookupError, AttributeError):
             if not isinstance(node, yaml.ScalarNode) or not node.tag.startswith(_TAG):
                 raise
-            # PyYAML does not check a value that has a tag such as !!int, and Python's error could reveal a secret.
+            # PyYAML does not check a value that has a tag such as !!int, and Python's error could
+            # reveal a secret.
             problem = "the value does not match its tag; remove the tag"
-            raise yaml.constructor.ConstructorError(problem=problem, problem_mark=node.start_mark) from None
+            raise yaml.constructor.ConstructorError(
+                problem=problem, problem_mark=node.start_mark
+            ) from None
 
 
 def _construct_number(_loader: _Loader, node: yaml.ScalarNode) -> int | float | str:
     text: str = node.value.replace("_", "").lower()
     if text.endswith((".inf", ".nan")):
-        raise _error_at(node, f"{node.value} cannot be represented in JSON; quote it to send a string")
+        raise _error_at(
+            node, f"{node.value} cannot be represented in JSON; quote it to send a string"
+        )
     try:
         if re.match(r"[-+]?0[xob]", text):
             return int(text, 0)
@@ -158,9 +185,14 @@ def _error_at(position: Any, message: str) -> ValueError:
     return ValueError(f"line {position.start_mark.line + 1}: {message}")
 
 
-# PyYAML follows YAML 1.1, where 17:30 is a base-60 number, 1e-3 is a string and 2030-01-01 is a date.
+# PyYAML follows YAML 1.1, where 17:30 is a base-60 number, 1e-3 is a string and 2030-01-01 is a
+# date.
 _Loader.yaml_implicit_resolvers = {
-    first: [(tag, pattern) for tag, pattern in resolvers if tag.removeprefix(_TAG) in {"bool", "null", "merge"}]
+    first: [
+        (tag, pattern)
+        for tag, pattern in resolvers
+        if tag.removeprefix(_TAG) in {"bool", "null", "merge"}
+    ]
     for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
 }
 _Loader.add_implicit_resolver(_NUMBER_TAG, _NUMBER, "-+.0123456789")

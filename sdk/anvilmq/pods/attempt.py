@@ -57,14 +57,24 @@ _PAYLOAD: Final = f"{GROUP}/payload"
 _VALID_JOB_ID: Final = re.compile(r"[0-9A-Za-z]{1,63}")
 _SAMPLE_UID: Final = "00000000-0000-0000-0000-000000000000"
 _VOLUME: Final = "anvilmq-payload"
-_VERSION: Final = re.compile(r"(?a)(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64}|@sha512:[0-9a-f]{128})?")
+_VERSION: Final = re.compile(
+    r"(?a)(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64}|@sha512:[0-9a-f]{128})?"
+)
 _FORMATS: Final = {
     "image": ("tag or digest", _VERSION),
-    "quantity": ("quantity", re.compile(r"(?a)(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,2}|[numkMGTPE]|[KMGTPE]i)?")),
+    "quantity": (
+        "quantity",
+        re.compile(r"(?a)(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,2}|[numkMGTPE]|[KMGTPE]i)?"),
+    ),
     "key": ("key", re.compile(r"(?a)(?!\.\.|\.$)[\w.-]{1,253}")),
 }
 """The name and the format of each kind of value that is validated after its references have been replaced."""
-_SAMPLE_QUANTITIES: Final = {"cpu": "100m", "memory": "128Mi", "ephemeral": "128Mi", "hugepages": "1Gi"}
+_SAMPLE_QUANTITIES: Final = {
+    "cpu": "100m",
+    "memory": "128Mi",
+    "ephemeral": "128Mi",
+    "hugepages": "1Gi",
+}
 
 
 class PayloadUnusable(ValueError):
@@ -86,14 +96,23 @@ class AttemptId(msgspec.Struct, frozen=True):
     def job_name(self, handler: str, replacement: int = 0) -> str:
         """Return the name of the Kubernetes Job, which can have at most 63 characters."""
         retry = f"-r{self.starts_before_retry}" if self.starts_before_retry else ""
-        suffix = f"-{self.job_id.lower()}-{self.number}{retry}" + (f"-d{replacement}" if replacement else "")
-        prefix = re.sub(r"[^a-z0-9]+", "-", handler.lower())[: min(20, 63 - len(suffix))].strip("-") or "job"
+        suffix = f"-{self.job_id.lower()}-{self.number}{retry}" + (
+            f"-d{replacement}" if replacement else ""
+        )
+        prefix = (
+            re.sub(r"[^a-z0-9]+", "-", handler.lower())[: min(20, 63 - len(suffix))].strip("-")
+            or "job"
+        )
         return prefix + suffix
 
     @property
     def labels(self) -> dict[str, str]:
         """The labels that `of` reads."""
-        return {JOB_ID: self.job_id, ATTEMPT: str(self.number), STARTS_BEFORE_RETRY: str(self.starts_before_retry)}
+        return {
+            JOB_ID: self.job_id,
+            ATTEMPT: str(self.number),
+            STARTS_BEFORE_RETRY: str(self.starts_before_retry),
+        }
 
 
 class _EnvVar(msgspec.Struct):
@@ -134,10 +153,13 @@ def check_shape(template: Mapping[str, Any]) -> None:
         raise Malformed(str(error).replace("`$.", "`")) from None
 
 
-def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | None) -> dict[str, str]:
+def relations(
+    job_id: str, queue: str, group_id: str | None, scheduler: str | None
+) -> dict[str, str]:
     """Return the labels that tie a Kubernetes Job to its AnvilMQ job, its group and its scheduler.
 
-    Before it starts a pod, the runner uses them to find the earlier pods that must not overlap with it.
+    Before it starts a pod, the runner uses them to find the earlier pods that must not overlap with
+    it.
     """
     labels = {JOB_ID: job_id}
     if group_id:
@@ -150,8 +172,9 @@ def relations(job_id: str, queue: str, group_id: str | None, scheduler: str | No
 def slot_labels(headers: Mapping[str, str]) -> dict[str, str]:
     """Return a label for each concurrency slot that a step's headers name.
 
-    The label's key contains the slot's digest, and its value is the ID of the run that holds the slot. A header
-    whose value is not a job ID is ignored, because it might not be a valid label value.
+    The label's key contains the slot's digest, and its value is the ID of the run that holds the
+    slot. A header whose value is not a job ID is ignored, because it might not be a valid label
+    value.
     """
     labels = {}
     for name, holder in headers.items():
@@ -165,8 +188,16 @@ def readable_labels(
     handler: str, queue: str, scheduler: str | None, flow_id: str = "", step: str = ""
 ) -> dict[str, str]:
     """Return labels for people and other tools. Characters that a label cannot hold become dashes."""
-    names = {"handler": handler, "queue": queue, "scheduler": scheduler or "", "flow-id": flow_id, "step": step}
-    values = {key: re.sub(r"[^A-Za-z0-9_.-]", "-", name)[:63].strip("_.-") for key, name in names.items()}
+    names = {
+        "handler": handler,
+        "queue": queue,
+        "scheduler": scheduler or "",
+        "flow-id": flow_id,
+        "step": step,
+    }
+    values = {
+        key: re.sub(r"[^A-Za-z0-9_.-]", "-", name)[:63].strip("_.-") for key, name in names.items()
+    }
     return {f"{GROUP}/{key}": value for key, value in values.items() if value}
 
 
@@ -183,24 +214,27 @@ def job(
 ) -> dict[str, Any]:
     """Render the Kubernetes Job for an attempt.
 
-    The Job has no TTL yet. If it were deleted before its outcome was reported, the attempt would run again.
-    `replacement` counts the earlier Jobs of this attempt whose pods were disrupted, for example by an eviction.
+    The Job has no TTL yet. If it were deleted before its outcome was reported, the attempt would
+    run again. `replacement` counts the earlier Jobs of this attempt whose pods were disrupted, for
+    example by an eviction.
 
     Raises:
         Malformed: The handler's template is invalid.
-        PayloadUnusable: The payload is too large, is not UTF-8, or lacks a valid value for a reference in the template.
+        PayloadUnusable: The payload is too large, is not UTF-8, or lacks a valid value for a
+            reference in the template.
     """
     text = _as_text(payload)
     reference_values: Mapping[str, msgspec.Raw] | None = None
     if _is_step(handler):
-        # A step's payload also carries the values that the broker has resolved for the pod's references.
+        # A step's payload also carries the values that the broker has resolved for the pod's
+        # references.
         text, reference_values = pod_references.detach(text)
     template = _template(pool, handler, text)
     _replace_references(template, handler, text, reference_values)
     _add_variables(template["spec"], variables)
     template["metadata"]["labels"] |= {**labels, **attempt.labels}
-    # The Job gets no retries and no podFailurePolicy, so deleting its pod fails it, whatever the exit code. The runner
-    # then decides whether to create a replacement.
+    # The Job gets no retries and no podFailurePolicy, so deleting its pod fails it, whatever the
+    # exit code. The runner then decides whether to create a replacement.
     spec: dict[str, Any] = {"backoffLimit": 0}
     if timeout_s:
         spec["activeDeadlineSeconds"] = timeout_s
@@ -211,7 +245,9 @@ def job(
     metadata = {
         "name": attempt.job_name(handler.name, replacement),
         "namespace": pool.namespace,
-        "labels": template["metadata"]["labels"] | _retention_labels(pool, handler) | {REPLACEMENT: str(replacement)},
+        "labels": template["metadata"]["labels"]
+        | _retention_labels(pool, handler)
+        | {REPLACEMENT: str(replacement)},
         "ownerReferences": [owner],
     }
     return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}
@@ -221,9 +257,13 @@ def _owner_reference(pool: Pool, handler: Handler) -> dict[str, Any]:
     """Return a Job's owner, which is the JobScheduler or FlowTemplate that defines its handler, or else the pool."""
     owner = pool_owner(pool.name, pool.uid)
     if handler.owner:
-        # This owner must not be the controller. A scheduler that was imported from a CronJob has the same name, and a
-        # CronJob deletes the finished Jobs of any controller with its name, whatever that controller's kind.
-        owner |= msgspec.structs.asdict(handler.owner) | {"controller": False, "blockOwnerDeletion": True}
+        # This owner must not be the controller. A scheduler that was imported from a CronJob has
+        # the same name, and a CronJob deletes the finished Jobs of any controller with its name,
+        # whatever that controller's kind.
+        owner |= msgspec.structs.asdict(handler.owner) | {
+            "controller": False,
+            "blockOwnerDeletion": True,
+        }
     return owner
 
 
@@ -236,7 +276,9 @@ def _add_variables(pod_spec: Mapping[str, Any], variables: Mapping[str, str]) ->
             path = str(container.get("terminationMessagePath") or "/dev/termination-log")
             env = parts.env({RESULT_FILE: _escape_dollars(path)}) + env
         # These come first, so that the template's variables can refer to them.
-        container["env"] = parts.env({name: _escape_dollars(value) for name, value in common.items()}) + env
+        container["env"] = (
+            parts.env({name: _escape_dollars(value) for name, value in common.items()}) + env
+        )
 
 
 def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
@@ -245,7 +287,10 @@ def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
     if history is None:
         return {TTL: str(handler.ttl_seconds_after_finished)}
     # The numbers to keep apply per handler, so the runner groups finished Jobs by HANDLER_HASH.
-    labels = {KEEP: f"{history.succeeded}-{history.failed}", HANDLER_HASH: parts.fingerprint([pool.name, handler.name])}
+    labels = {
+        KEEP: f"{history.succeeded}-{history.failed}",
+        HANDLER_HASH: parts.fingerprint([pool.name, handler.name]),
+    }
     if history.ttl_seconds is not None:
         labels[TTL] = str(history.ttl_seconds)
     return labels
@@ -255,15 +300,25 @@ def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:
     """Render a pod for a dry run, which applies admission policies that ignore Jobs. Raises Malformed."""
     template = _template(pool, handler, "")
     _fill_samples(template, handler)
-    # A real pod belongs to a Job, which policies can require. Blocking its deletion would need another permission.
-    owner = {"apiVersion": "batch/v1", "kind": "Job", "name": pool.name, "uid": _SAMPLE_UID, "controller": True}
+    # A real pod belongs to a Job, which policies can require. Blocking its deletion would need
+    # another permission.
+    owner = {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "name": pool.name,
+        "uid": _SAMPLE_UID,
+        "controller": True,
+    }
     metadata = template["metadata"] | {
         "generateName": f"{pool.name}-",
         "namespace": pool.namespace,
         "ownerReferences": [owner],
     }
     for prefix in ("", "batch.kubernetes.io/"):
-        metadata["labels"] |= {f"{prefix}job-name": pool.name, f"{prefix}controller-uid": _SAMPLE_UID}
+        metadata["labels"] |= {
+            f"{prefix}job-name": pool.name,
+            f"{prefix}controller-uid": _SAMPLE_UID,
+        }
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}
 
 
@@ -275,7 +330,9 @@ def has_sample_values(handler: Handler) -> bool:
     allowed = _allowed(handler)
     # A slot is a string in the pod that may contain references.
     for slot in pod_references.slots(handler.pod, allowed):
-        if slot.kind == "name":  # A run chooses this name, such as a Secret's, from a list in `allowedNames`.
+        if (
+            slot.kind == "name"
+        ):  # A run chooses this name, such as a Secret's, from a list in `allowedNames`.
             list_name = allowed_names.list_for(slot.path)
             sample = allowed_names.sample(list_name, allowed)
             # A sample that is not literally in the list was made up to match a wildcard.
@@ -297,7 +354,10 @@ def _template(pool: Pool, handler: Handler, payload: str) -> dict[str, Any]:
     metadata = template.get("metadata") or {}
     spec = template["spec"]
     spec["restartPolicy"] = "Never"
-    spec["volumes"] = [*(spec.get("volumes") or ()), parts.annotation_volume(_VOLUME, _PAYLOAD, "payload")]
+    spec["volumes"] = [
+        *(spec.get("volumes") or ()),
+        parts.annotation_volume(_VOLUME, _PAYLOAD, "payload"),
+    ]
     for container in _containers(spec):
         mount = {"name": _VOLUME, "mountPath": PAYLOAD_DIRECTORY, "readOnly": True}
         container["volumeMounts"] = [*(container.get("volumeMounts") or ()), mount]
@@ -320,7 +380,9 @@ def _as_text(payload: bytes) -> str:
     try:
         return payload.decode()
     except UnicodeDecodeError:
-        raise PayloadUnusable(f"a pod can receive only UTF-8 text as its payload; {remedy}") from None
+        raise PayloadUnusable(
+            f"a pod can receive only UTF-8 text as its payload; {remedy}"
+        ) from None
 
 
 def _is_step(handler: Handler) -> bool:
@@ -334,15 +396,25 @@ def _allowed(handler: Handler) -> allowed_names.AllowedNames:
 
 def unreplaced(handler: Handler, payload: bytes) -> list[str]:
     """Return the references that reach a step's pod as text, because its job has no values for any of them."""
-    if not _is_step(handler) or pod_references.detach(payload.decode(errors="replace"))[1] is not None:
+    if (
+        not _is_step(handler)
+        or pod_references.detach(payload.decode(errors="replace"))[1] is not None
+    ):
         return []
     return sorted(
-        {text for slot in pod_references.slots(handler.pod, _allowed(handler)) for text in slot.flow_references}
+        {
+            text
+            for slot in pod_references.slots(handler.pod, _allowed(handler))
+            for text in slot.flow_references
+        }
     )
 
 
 def _replace_references(
-    template: dict[str, Any], handler: Handler, payload: str, values: Mapping[str, msgspec.Raw] | None
+    template: dict[str, Any],
+    handler: Handler,
+    payload: str,
+    values: Mapping[str, msgspec.Raw] | None,
 ) -> None:
     """Replace the references in a pod template, in place. Raises PayloadUnusable or Malformed.
 
@@ -414,16 +486,26 @@ def _fill_samples(template: dict[str, Any], handler: Handler) -> None:
         name = slot.path[-1]
         if slot.kind == "image":
             repository, version = _split_image(slot, handler)
-            slot.holder[name] = repository + (f"@sha256:{'0' * 64}" if "@" in version else ":sample")
+            slot.holder[name] = repository + (
+                f"@sha256:{'0' * 64}" if "@" in version else ":sample"
+            )
         elif slot.kind == "name":
-            slot.holder[name] = allowed_names.sample(allowed_names.list_for(slot.path), _allowed(handler))
+            slot.holder[name] = allowed_names.sample(
+                allowed_names.list_for(slot.path), _allowed(handler)
+            )
         elif slot.kind == "key" and _is_replaceable(slot, handler):
             slot.holder[name] = "sample"
         elif slot.kind == "quantity" and _is_replaceable(slot, handler):
             # A request cannot exceed its limit, so use the other one if it is fixed.
-            bounds = [one.get(name) for one in slot.container["resources"].values() if isinstance(one, dict)]
+            bounds = [
+                one.get(name)
+                for one in slot.container["resources"].values()
+                if isinstance(one, dict)
+            ]
             fixed = (bound for bound in bounds if bound is not None and "$(" not in str(bound))
-            slot.holder[name] = next(fixed, _SAMPLE_QUANTITIES.get(str(name).partition("-")[0], "1"))
+            slot.holder[name] = next(
+                fixed, _SAMPLE_QUANTITIES.get(str(name).partition("-")[0], "1")
+            )
 
 
 def _is_replaceable(slot: pod_references.Slot, handler: Handler) -> bool:
@@ -488,7 +570,11 @@ def _lookup(payload: str, path: list[str]) -> str:
     value = msgspec.Raw(payload)
     for name in path:
         children = msgspec.json.decode(value, type=dict[str, msgspec.Raw] | list[msgspec.Raw])
-        value = (children if isinstance(children, dict) else {str(n): item for n, item in enumerate(children)})[name]
+        value = (
+            children
+            if isinstance(children, dict)
+            else {str(n): item for n, item in enumerate(children)}
+        )[name]
     return _unquoted(value)
 
 

@@ -25,7 +25,9 @@ class Deadline:
         at_s: The Unix time of the deadline, once it has been started.
     """
 
-    def __init__(self, limit_s: int | None, job: Job, notes: Notes, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, limit_s: int | None, job: Job, notes: Notes, wall_ms: Callable[[], int]
+    ) -> None:
         self.limit_s = limit_s
         self.at_s: float | None = None
         self._job = job
@@ -51,7 +53,8 @@ class Deadline:
     def start(self) -> None:
         """Set the deadline, counting from the saved start time, or from now if there is none.
 
-        The runner calls this when it creates the first Kubernetes Job, so waiting for a quota uses none of the time.
+        The runner calls this when it creates the first Kubernetes Job, so waiting for a quota uses
+        none of the time.
         """
         if self.limit_s is None or self.at_s is not None:
             return
@@ -98,7 +101,8 @@ class Deadline:
         The deadline must have started, which callers check with `can_prevent_retry`.
         """
         assert self.at_s is not None
-        # Kubernetes can stop a Job slightly early, so treat the last moments before the deadline as already used.
+        # Kubernetes can stop a Job slightly early, so treat the last moments before the deadline as
+        # already used.
         left_s = self.at_s - self._now_s() - _EARLY_STOP_S
         if self._shortest_delay_s(backoff) < left_s:
             return error
@@ -115,7 +119,9 @@ class Deadline:
         if self._job.is_last:
             return 0
         is_exponential = backoff.kind != types_pb2.BACKOFF_KIND_FIXED
-        delay_ms = backoff_ms(backoff.delay_ms, backoff.max_delay_ms, self._job.attempt, is_exponential=is_exponential)
+        delay_ms = backoff_ms(
+            backoff.delay_ms, backoff.max_delay_ms, self._job.attempt, is_exponential=is_exponential
+        )
         return delay_ms * (1 - backoff.jitter) / 1_000
 
     def _now_s(self) -> float:

@@ -35,19 +35,23 @@ def render(
     Args:
         nodes: The path from the flow's root down to the job, if it is part of a flow.
         notes: Receives warnings for the job's log.
-        store_labels: Labels that identify the broker's database, so that a Job from before a restore can be recognized.
-        replacement: The number of earlier Jobs of this attempt whose pods were disrupted, for example by an eviction.
+        store_labels: Labels that identify the broker's database, so that a Job from before a
+            restore can be recognized.
+        replacement: The number of earlier Jobs of this attempt whose pods were disrupted, for
+            example by an eviction.
     """
     _check_references(handler, job, payload, notes)
-    # A job whose pod is defined in a template is named TEMPLATE/STEP. Take the step's name from there, because the
-    # `node_key` of a loop's item is only its index.
+    # A job whose pod is defined in a template is named TEMPLATE/STEP. Take the step's name from
+    # there, because the `node_key` of a loop's item is only its index.
     step = job.name.partition("/")[2] if handler.owner else job.node_key
     labels = {
         **attempt.relations(job.id, job.queue, job.group_id, job.scheduler),
         **store_labels,
         **attempt.slot_labels(job.headers),
         **lineage.graph_labels(nodes),
-        **attempt.readable_labels(job.name, job.queue, job.scheduler, job.flow_id or "", step or ""),
+        **attempt.readable_labels(
+            job.name, job.queue, job.scheduler, job.flow_id or "", step or ""
+        ),
     }
     try:
         return attempt.job(
@@ -74,9 +78,14 @@ def _check_references(handler: Handler, job: Job, payload: bytes, notes: Notes) 
             ones that the run started with. Only a new run can resolve the new ones.
     """
     unresolved = attempt.unreplaced(handler, payload)
-    # The header has a digest of the references that stayed as text when the run started. Older releases did not set it.
+    # The header has a digest of the references that stayed as text when the run started. Older
+    # releases did not set it.
     original_digest = job.headers.get(pod_references.TEXT_HEADER)
-    if unresolved and original_digest is not None and original_digest != pod_references.digest(unresolved):
+    if (
+        unresolved
+        and original_digest is not None
+        and original_digest != pod_references.digest(unresolved)
+    ):
         problem = f"the step was edited, and this run has no value for {', '.join(unresolved)}"
         raise HandlerFailed(f"{problem}; start a new run", permanent=True)
     for reference in unresolved:

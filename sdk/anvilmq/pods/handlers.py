@@ -97,7 +97,13 @@ class Pool(msgspec.Struct, frozen=True):
 
 def pool_owner(name: str, uid: str) -> dict[str, Any]:
     """Build an owner reference to a WorkerPool."""
-    return {"apiVersion": API_VERSION, "kind": WORKER_POOL, "name": name, "uid": uid, "controller": True}
+    return {
+        "apiVersion": API_VERSION,
+        "kind": WORKER_POOL,
+        "name": name,
+        "uid": uid,
+        "controller": True,
+    }
 
 
 def with_queues(handlers: Sequence[Handler], pool_queues: tuple[str, ...]) -> list[Handler]:
@@ -107,14 +113,16 @@ def with_queues(handlers: Sequence[Handler], pool_queues: tuple[str, ...]) -> li
         Malformed: A handler names a queue that the pool does not have.
     """
     known = set(pool_queues)
-    # A pool that version 0.2 imported from CronJobs has one queue per handler, named after it. There, each handler
-    # defaults to its own queue. In any other pool, it defaults to all of them.
+    # A pool that version 0.2 imported from CronJobs has one queue per handler, named after it.
+    # There, each handler defaults to its own queue. In any other pool, it defaults to all of them.
     is_import = known == {scheduler_queue(handler.name) for handler in handlers}
     listed = []
     for handler in handlers:
         for queue in handler.queues:
             if queue not in known:
-                raise Malformed(f"handler {handler.name}: queue {queue} is not in spec.queues; add it there")
+                raise Malformed(
+                    f"handler {handler.name}: queue {queue} is not in spec.queues; add it there"
+                )
         default = (scheduler_queue(handler.name),) if is_import else pool_queues
         listed.append(replace(handler, queues=handler.queues or default))
     return listed

@@ -29,7 +29,9 @@ class Reader(Protocol):
         ...
 
 
-async def fetch(app: Anvil, read: Reader, flow_id: str, job_id: str, since: float | None = None) -> Lineage:
+async def fetch(
+    app: Anvil, read: Reader, flow_id: str, job_id: str, since: float | None = None
+) -> Lineage:
     """Return the nodes from a flow's root down to the job `job_id`. Raises AnvilError.
 
     This follows the parents upwards from the job. If one is missing or the token cannot read it,

@@ -18,9 +18,11 @@ class Progress(msgspec.Struct, rename="camel"):
     Attributes:
         pod: The latest pod, which belongs to `kubernetes_job`.
         log_positions: The time of each container's last copied line.
-        started_at_ms: When the first Job was created. A manual retry, which changes `starts_before_retry`, resets it.
+        started_at_ms: When the first Job was created. A manual retry, which changes
+            `starts_before_retry`, resets it.
         workspace: The UID of the claim that the latest pod mounted.
-        scope: The job ID of the private node that the claim belongs to, unless it belongs to the flow.
+        scope: The job ID of the private node that the claim belongs to, unless it belongs to the
+            flow.
     """
 
     pod: str = msgspec.field(default="", name=POD_KEY)

@@ -20,5 +20,8 @@ def env(values: dict[str, str]) -> list[dict[str, Any]]:
 
 def annotation_volume(name: str, annotation: str, file: str) -> dict[str, Any]:
     """Render a volume that exposes one of the pod's annotations as a file."""
-    item = {"path": file, "fieldRef": {"apiVersion": "v1", "fieldPath": f"metadata.annotations['{annotation}']"}}
+    item = {
+        "path": file,
+        "fieldRef": {"apiVersion": "v1", "fieldPath": f"metadata.annotations['{annotation}']"},
+    }
     return {"name": name, "downwardAPI": {"items": [item]}}

@@ -50,7 +50,9 @@ def container_state(pod: Live, name: str) -> Live:
 def init_containers(pod: Live, *, sidecars: bool) -> list[str]:
     """Return the names of either the native sidecars or the ordinary init containers."""
     containers = pod["spec"].get("initContainers", ())
-    return [item["name"] for item in containers if (item.get("restartPolicy") == "Always") == sidecars]
+    return [
+        item["name"] for item in containers if (item.get("restartPolicy") == "Always") == sidecars
+    ]
 
 
 def main_containers(pod: Live) -> list[str]:
@@ -60,7 +62,10 @@ def main_containers(pod: Live) -> list[str]:
 
 def message_limit(pod: Live) -> int:
     """Return the size at which the kubelet silently truncates the termination messages of a pod."""
-    count = sum(len(pod["spec"].get(kind, ())) for kind in ("containers", "initContainers", "ephemeralContainers"))
+    count = sum(
+        len(pod["spec"].get(kind, ()))
+        for kind in ("containers", "initContainers", "ephemeralContainers")
+    )
     return min(_MAX_MESSAGE_BYTES, _MAX_POD_MESSAGE_BYTES // count)
 
 
@@ -84,7 +89,8 @@ def failure(job_pods: Sequence[Live]) -> Failure:
             continue
         subject = f"pod {pod['metadata']['name']}"
         status = pod["status"]
-        # The kubelet gives a reason of its own when it stops or rejects a pod, for example for using too much disk.
+        # The kubelet gives a reason of its own when it stops or rejects a pod, for example for
+        # using too much disk.
         if status.get("reason"):
             return Failure(f"{subject} failed: {status['reason']}", status.get("message", ""))
         for name in (*init_containers(pod, sidecars=False), *main_containers(pod)):
@@ -98,7 +104,12 @@ def failure(job_pods: Sequence[Live]) -> Failure:
 
 def _writes_fields(pod: Live, name: str) -> bool:
     """Return whether a container's termination message holds the fields of a result, and so explains no failure."""
-    variables = (item for one in pod["spec"]["containers"] if one["name"] == name for item in one.get("env", ()))
+    variables = (
+        item
+        for one in pod["spec"]["containers"]
+        if one["name"] == name
+        for item in one.get("env", ())
+    )
     is_fields = pod["metadata"].get("labels", {}).get(RESULT_FROM) == "Fields"
     return is_fields and any(variable["name"] == RESULT_FILE for variable in variables)
 
@@ -113,4 +124,8 @@ def describe_exit(terminated: Live) -> str:
     reason, code = terminated.get("reason", "Error"), terminated["exitCode"]
     if reason == "OOMKilled":
         return "was OOMKilled; raise its memory limit"
-    return f"exited with code {code}" if reason == "Error" else f"failed with {reason} (exit code {code})"
+    return (
+        f"exited with code {code}"
+        if reason == "Error"
+        else f"failed with {reason} (exit code {code})"
+    )

@@ -43,8 +43,9 @@ def warn_of_killed_processes(pod: Live, notes: Notes) -> None:
 def from_message(job: Job, pod: Live, container: str, source: str | None) -> object:
     """Return the result in a container's termination message. Raises Unusable.
 
-    `source` is the handler's `resultFrom`. With "Fields", the message has NAME=TEXT or NAME:=JSON lines, which become an
-    object. Otherwise the whole message is the result, as JSON if it is valid JSON, or else as text.
+    `source` is the handler's `resultFrom`. With "Fields", the message has NAME=TEXT or NAME:=JSON
+    lines, which become an object. Otherwise the whole message is the result, as JSON if it is valid
+    JSON, or else as text.
     """
     message = _termination_message(pod, container)
     if source == "Fields":
@@ -54,18 +55,24 @@ def from_message(job: Job, pod: Live, container: str, source: str | None) -> obj
     return buffer.result(job)
 
 
-def from_last_line(notes: Notes, pod: Live, line: bytes, longest_earlier: int, source: str | None) -> object:
+def from_last_line(
+    notes: Notes, pod: Live, line: bytes, longest_earlier: int, source: str | None
+) -> object:
     """Return the result in the last line of a log. Raises Unusable.
 
-    `longest_earlier` is the length of the longest line before it, and `source` is the handler's `resultFrom`.
+    `longest_earlier` is the length of the longest line before it, and `source` is the handler's
+    `resultFrom`.
     """
     name = pod["metadata"]["name"]
-    # The container runtime logs a long line in chunks, and output on standard error can land between them. If an earlier
-    # line fills a chunk, what looks like the last line may therefore be only the end of a longer one.
+    # The container runtime logs a long line in chunks, and output on standard error can land
+    # between them. If an earlier line fills a chunk, what looks like the last line may therefore be
+    # only the end of a longer one.
     may_be_split = longest_earlier >= _chunk_bytes(pod)
     result = _parse(name, line, may_be_split, as_text=source == "LastLineText")
     if not line:
-        notes.warn(f"the last line of pod {name} is empty, so the result is an empty string; use resultFrom: Fields")
+        notes.warn(
+            f"the last line of pod {name} is empty, so the result is an empty string; use resultFrom: Fields"
+        )
     return result
 
 
@@ -76,7 +83,9 @@ def empty_log(pod: str) -> Unusable:
 
 def _termination_message(pod: Live, container: str) -> bytes:
     """Return a container's termination message. Raises Unusable if Kubernetes may have truncated it."""
-    message: bytes = pod_status.container_state(pod, container).get("terminated", {}).get("message", "").encode()
+    message: bytes = (
+        pod_status.container_state(pod, container).get("terminated", {}).get("message", "").encode()
+    )
     limit = pod_status.message_limit(pod)
     if len(message) >= limit:
         raise Unusable(
@@ -93,13 +102,19 @@ def _fields(pod: str, text: str) -> msgspec.Raw:
         subject = f"line {number} of the result file of pod {pod}, {quote(line.encode())},"
         # Kubernetes has already replaced any invalid bytes with this character.
         if "\ufffd" in line:
-            raise Unusable(f"{subject} is not UTF-8; convert the value, for example with iconv or base64")
+            raise Unusable(
+                f"{subject} is not UTF-8; convert the value, for example with iconv or base64"
+            )
         if match := _FIELD.fullmatch(line):
             name, operator, value = match.groups()
             try:
-                fields[name] = value if operator == "=" else msgspec.json.decode(value, type=msgspec.Raw)
+                fields[name] = (
+                    value if operator == "=" else msgspec.json.decode(value, type=msgspec.Raw)
+                )
             except (msgspec.DecodeError, RecursionError):
-                raise Unusable(f"{subject} has no valid JSON after :=; write {name}=TEXT for a string") from None
+                raise Unusable(
+                    f"{subject} has no valid JSON after :=; write {name}=TEXT for a string"
+                ) from None
         elif line.strip():
             raise Unusable(f"{subject} is not a field; write NAME=TEXT or NAME:=JSON on one line")
     return msgspec.Raw(msgspec.json.encode(fields))
@@ -114,16 +129,20 @@ def _chunk_bytes(pod: Live) -> int:
 def _parse(pod: str, line: bytes, may_be_split: bool, *, as_text: bool) -> msgspec.Raw:
     """Return the last line of a pod's log as JSON. Raises Unusable.
 
-    With `as_text`, the line becomes a JSON string. Otherwise it must be valid JSON already. `may_be_split` means that
-    the line could be only the end of a longer one, which the container runtime logged in pieces.
+    With `as_text`, the line becomes a JSON string. Otherwise it must be valid JSON already.
+    `may_be_split` means that the line could be only the end of a longer one, which the container
+    runtime logged in pieces.
     """
     subject = f"the last line of pod {pod}, {quote(line)},"
     too_long = f"{subject} exceeds {MAX_RESULT_BYTES:,} bytes as JSON; {STORE_ELSEWHERE}"
     if len(line) > MAX_RESULT_BYTES:
         raise Unusable(too_long)
     if as_text and may_be_split:
-        # JSON without its beginning would fail to parse below, but incomplete text would go unnoticed.
-        raise Unusable(f"{subject} may be the end of a long line that standard error interrupted; use LastLine")
+        # JSON without its beginning would fail to parse below, but incomplete text would go
+        # unnoticed.
+        raise Unusable(
+            f"{subject} may be the end of a long line that standard error interrupted; use LastLine"
+        )
     try:
         data = msgspec.json.encode(line.decode()) if as_text else line
         # Decoding to Raw checks the syntax without building the value.

@@ -45,11 +45,17 @@ class Scope(NamedTuple):
         for declaration in self.declarations:
             if declaration.workspace.size:
                 return declaration
-        raise HandlerFailed("the workspace has no size; set workspace.size in the outermost template", permanent=True)
+        raise HandlerFailed(
+            "the workspace has no size; set workspace.size in the outermost template",
+            permanent=True,
+        )
 
 
 async def find(
-    find_template: Callable[[str], Awaitable[Live | None]], app: Anvil, handler: Handler, lineage: Lineage
+    find_template: Callable[[str], Awaitable[Live | None]],
+    app: Anvil,
+    handler: Handler,
+    lineage: Lineage,
 ) -> Scope:
     """Return the ID of the run that owns a step's workspace, and the workspaces declared under it.
 
@@ -79,7 +85,9 @@ async def find(
         else:
             continue  # Only the run of a template can declare a workspace.
         template = await find_template(template_name) if template_name else None
-        declaration = _declaration(handler, node_id, template, parameters_json) if template else None
+        declaration = (
+            _declaration(handler, node_id, template, parameters_json) if template else None
+        )
         if declaration:
             declarations.insert(0, declaration)
             if not scope_id and declaration.workspace.private:
@@ -89,18 +97,22 @@ async def find(
     return Scope(scope_id or flow_id, declarations)
 
 
-def _declaration(handler: Handler, node_id: str, template: Live, parameters_json: bytes) -> Declaration | None:
+def _declaration(
+    handler: Handler, node_id: str, template: Live, parameters_json: bytes
+) -> Declaration | None:
     """Return a FlowTemplate's workspace with the run's parameters filled into its size, or None if it has none."""
     spec = resources.parse(template["spec"], TemplateSpec)
     workspace = spec.workspace
     if handler.owner and handler.owner.name == template["metadata"]["name"]:
-        # This template defines the step's handler, which has a copy of the workspace from the revision that the run uses.
-        # Prefer that copy, because the live template may have been edited since.
+        # This template defines the step's handler, which has a copy of the workspace from the
+        # revision that the run uses. Prefer that copy, because the live template may have been
+        # edited since.
         workspace = handler.workspace
     if workspace is None:
         return None
     if not PARAMETER.search(workspace.size):
-        # Avoid decoding the parameters for every pod, because they can be as large as all the items of a loop.
+        # Avoid decoding the parameters for every pod, because they can be as large as all the items
+        # of a loop.
         return Declaration(node_id, workspace, template)
     defaults = {param.name: param.default for param in spec.params}
     values = defaults | msgspec.json.decode(parameters_json or b"{}")

@@ -65,9 +65,13 @@ class CommandHandler:
         """Run the command and return its result. Raises HandlerFailed."""
         program, output = self._command[0], _Output(job)
         try:
-            # A session of its own keeps Ctrl-C from reaching the command, and lets us signal its children too.
+            # A session of its own keeps Ctrl-C from reaching the command, and lets us signal its
+            # children too.
             process, _ = await asyncio.get_running_loop().subprocess_exec(
-                lambda: output, *self._command, env=self._environment | details.variables(job), start_new_session=True
+                lambda: output,
+                *self._command,
+                env=self._environment | details.variables(job),
+                start_new_session=True,
             )
         except OSError as error:
             raise HandlerFailed(f"cannot run {program}: {error.strerror}") from None

@@ -116,7 +116,9 @@ class ResultBuffer:
         while (excess := len(msgspec.json.encode(text)) - MAX_RESULT_BYTES) > 0:
             text, self.is_truncated = text[: -(excess // 6 + 1)], True
         if self.is_truncated and job.flow_id:
-            return unavailable(job, f"the output exceeds {MAX_RESULT_BYTES >> 10} KiB; {STORE_ELSEWHERE}")
+            return unavailable(
+                job, f"the output exceeds {MAX_RESULT_BYTES >> 10} KiB; {STORE_ELSEWHERE}"
+            )
         if self.is_truncated:
             job.log(f"the result was truncated to {MAX_RESULT_BYTES >> 10} KiB", level="warning")
         return text

@@ -31,16 +31,23 @@ _MAX_HEADER_BYTES: Final = 64 << 10
 def proxy_for(url: str) -> str | None:
     """Return the proxy that the environment selects. aiohttp's trust_env would also add credentials from .netrc."""
     parts = urlsplit(url)
-    return None if urllib.request.proxy_bypass(parts.hostname or "") else urllib.request.getproxies().get(parts.scheme)
+    return (
+        None
+        if urllib.request.proxy_bypass(parts.hostname or "")
+        else urllib.request.getproxies().get(parts.scheme)
+    )
 
 
 class HttpHandler:
     """Sends the payload to a URL. The body of a 2xx response is the result.
 
     Args:
-        url: The URL of every request, or a function that returns a secret one, which errors do not show.
-        headers: Returns additional headers. It is called for each attempt, so that secrets can be rotated.
-        hold: Stops a queue from starting jobs for a while. It is called when the endpoint responds with 429.
+        url: The URL of every request, or a function that returns a secret one, which errors do not
+            show.
+        headers: Returns additional headers. It is called for each attempt, so that secrets can be
+            rotated.
+        hold: Stops a queue from starting jobs for a while. It is called when the endpoint responds
+            with 429.
         method: The request method. A GET request has no body.
         retry_statuses: The statuses to retry in addition to 408, 425 and 5xx.
         timeout_s: The maximum duration of a request, in addition to the job's attempt timeout.
@@ -65,7 +72,8 @@ class HttpHandler:
         self._session: aiohttp.ClientSession | None = None
         self._label, self._proxy = f"{method} to a secret URL", None
         if isinstance(url, str):
-            # Errors are visible to anyone who can read jobs, so they omit any password or query string.
+            # Errors are visible to anyone who can read jobs, so they omit any password or query
+            # string.
             parts = urlsplit(url)
             self._label = f"{method} {parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
             self._proxy = proxy_for(url)
@@ -82,7 +90,8 @@ class HttpHandler:
                 data=request_parts.body_for(job, self._method, payload),
                 headers=request_parts.headers_for(job, self._method, self._headers()),
                 allow_redirects=False,
-                # A secret URL can change between attempts, so its proxy cannot be chosen in advance.
+                # A secret URL can change between attempts, so its proxy cannot be chosen in
+                # advance.
                 proxy=proxy_for(url) if is_secret else self._proxy,
             )
             async with request as response:
@@ -96,27 +105,39 @@ class HttpHandler:
             raise HandlerFailed(f"{self._label} failed: {cause}") from None
         if 200 <= response.status < 300:
             return body.result(job)
-        raise await self._error_for_response(job, response, body, secret_url=url if is_secret else None)
+        raise await self._error_for_response(
+            job, response, body, secret_url=url if is_secret else None
+        )
 
     async def _error_for_response(
         self, job: Job, response: aiohttp.ClientResponse, body: ResultBuffer, secret_url: str | None
     ) -> HandlerFailed | Release:
         """Return the exception to raise for a response that is not 2xx. Any `secret_url` is removed from its message.
 
-        A 429 releases the job with a delay, which does not use up an attempt. Any other status fails the attempt.
+        A 429 releases the job with a delay, which does not use up an attempt. Any other status
+        fails the attempt.
         """
         status = response.status
-        detail = "redirects are not followed" if 300 <= status < 400 else body.data[:2_000].decode(errors="replace")
+        detail = (
+            "redirects are not followed"
+            if 300 <= status < 400
+            else body.data[:2_000].decode(errors="replace")
+        )
         if secret_url is not None:
             detail = _redact_url(detail, secret_url)
-        message = with_detail(f"{self._label} returned {status} {response.reason or ''}".rstrip(), detail)
+        message = with_detail(
+            f"{self._label} returned {status} {response.reason or ''}".rstrip(), detail
+        )
         after_ms = _retry_after_ms(response.headers)
         if status == 429:
             return Release(message, delay=await self._slow_down(job, after_ms))
-        # These statuses are usually permanent, but a Retry-After header shows that the server expects another try.
+        # These statuses are usually permanent, but a Retry-After header shows that the server
+        # expects another try.
         invites_retry = status in (403, 409, 413) and after_ms is not None
         is_temporary = status in self._retried or invites_retry
-        return HandlerFailed(message, permanent=not is_temporary, after_ms=after_ms if is_temporary else None)
+        return HandlerFailed(
+            message, permanent=not is_temporary, after_ms=after_ms if is_temporary else None
+        )
 
     async def _slow_down(self, job: Job, after_ms: int | None) -> timedelta:
         """Hold the job's queue, and return the job's own delay."""
@@ -125,7 +146,8 @@ class HttpHandler:
             # The delay still slows the job down if the broker cannot be reached.
             with contextlib.suppress(errors.AnvilError):
                 await self._hold(job.queue, timedelta(seconds=min(requested_s, MAX_HOLD_S)))
-        # A job that keeps being refused waits longer, so that its default of 100 starts lasts for over an hour.
+        # A job that keeps being refused waits longer, so that its default of 100 starts lasts for
+        # over an hour.
         return timedelta(seconds=max(requested_s, min(60, job.starts**2 // 50)))
 
     async def close(self) -> None:
@@ -136,10 +158,13 @@ class HttpHandler:
     def _connect(self) -> aiohttp.ClientSession:
         if self._session is None:
             self._session = aiohttp.ClientSession(
-                # The worker limits concurrency, and the job's attempt timeout limits the duration of a request. A
-                # reused connection could be closed by the server at the same moment, which would cost an attempt.
+                # The worker limits concurrency, and the job's attempt timeout limits the duration
+                # of a request. A reused connection could be closed by the server at the same
+                # moment, which would cost an attempt.
                 connector=aiohttp.TCPConnector(limit=0, force_close=True),
-                timeout=aiohttp.ClientTimeout(total=self._timeout_s, sock_connect=CONNECT_TIMEOUT_S),
+                timeout=aiohttp.ClientTimeout(
+                    total=self._timeout_s, sock_connect=CONNECT_TIMEOUT_S
+                ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 max_line_size=_MAX_HEADER_BYTES,
                 max_field_size=_MAX_HEADER_BYTES,
@@ -167,7 +192,9 @@ def _cause(error: Exception) -> str:
         return with_detail("the response is not valid HTTP", error.message)
     if isinstance(error, aiohttp.InvalidURL):
         return "the URL is not valid"
-    if isinstance(error, aiohttp.ClientConnectorError) and isinstance(error.os_error, ConnectionRefusedError):
+    if isinstance(error, aiohttp.ClientConnectorError) and isinstance(
+        error.os_error, ConnectionRefusedError
+    ):
         return "connection refused"
     return str(error) or type(error).__name__
 

@@ -28,7 +28,9 @@ def check_header(name: str, value: str) -> None:
     if not _HEADER_NAME.fullmatch(name):
         raise ValueError(f"{name!r} is not a valid header name; use letters, digits and dashes")
     if _CONTROL.search(value):
-        raise ValueError(f"the value of header {name} contains a line break or control character; remove it")
+        raise ValueError(
+            f"the value of header {name} contains a line break or control character; remove it"
+        )
 
 
 def headers_for(job: Job, method: str, own_headers: Mapping[str, str]) -> dict[str, str]:
@@ -36,7 +38,11 @@ def headers_for(job: Job, method: str, own_headers: Mapping[str, str]) -> dict[s
     headers = {
         "User-Agent": f"anvilmq/{__version__}",
         **({} if method == "GET" else {"Content-Type": job.content_type}),
-        **{name: value for name, value in job.headers.items() if name in _TRACE_HEADERS and value.isprintable()},
+        **{
+            name: value
+            for name, value in job.headers.items()
+            if name in _TRACE_HEADERS and value.isprintable()
+        },
         **own_headers,
         **details.headers(job),
     }

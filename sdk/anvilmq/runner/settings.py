@@ -5,7 +5,12 @@ from __future__ import annotations
 import os
 from typing import Final
 
-_CREDENTIALS: Final = ("ANVILMQ_TOKEN", "ANVILMQ_TOKEN_FILE", "ANVILMQ_CLIENT_CERT_FILE", "ANVILMQ_CLIENT_KEY_FILE")
+_CREDENTIALS: Final = (
+    "ANVILMQ_TOKEN",
+    "ANVILMQ_TOKEN_FILE",
+    "ANVILMQ_CLIENT_CERT_FILE",
+    "ANVILMQ_CLIENT_KEY_FILE",
+)
 
 
 def inherited_environment() -> dict[str, str]:

@@ -25,7 +25,10 @@ class _Share(Slots):
     def missing_credit(self, round_trip_s: float) -> int:
         if self.open_credit:
             return 0
-        return min(super().missing_credit(round_trip_s), _CREDIT if self.has_room() else int(not self.running))
+        return min(
+            super().missing_credit(round_trip_s),
+            _CREDIT if self.has_room() else int(not self.running),
+        )
 
     def offer(self, attempts: Sequence[Attempt]) -> Sequence[Attempt]:
         self.wake()
@@ -51,12 +54,15 @@ class SharedWorker:
     Args:
         app: The app whose registry resolves the handlers.
         concurrency: The maximum number of running jobs in each queue.
-        total: While this many jobs are running, only a queue without a running job requests another.
+        total: While this many jobs are running, only a queue without a running job requests
+            another.
         name: The name shown by `anvilmq worker list`.
         http: The address of the health and metrics server.
     """
 
-    def __init__(self, app: Anvil, *, concurrency: int, total: int, name: str, http: str | None) -> None:
+    def __init__(
+        self, app: Anvil, *, concurrency: int, total: int, name: str, http: str | None
+    ) -> None:
         self._app = app
         self._concurrency = concurrency
         self._total = total
@@ -73,7 +79,8 @@ class SharedWorker:
         added = [queue for queue in queues if queue not in known]
         for worker in self._workers:
             before = _declared(worker.shares)
-            # A removed queue stays, without credit, until its jobs have ended. A session needs at least one queue.
+            # A removed queue stays, without credit, until its jobs have ended. A session needs at
+            # least one queue.
             kept = [share for share in worker.shares if share.queues[0] in queues or share.running]
             worker.shares = self._fill(worker, kept, added) or worker.shares[:1]
             _configure(worker.shares, queues)
@@ -82,7 +89,9 @@ class SharedWorker:
         while added and not self._draining.is_set():
             first = self._workers[0].runtime if self._workers else None
             http, observers = (None, [first.metrics]) if first else (self._http, [])
-            worker = _ShareWorker(self._app, queues=added[:1], name=self._name, http=http, observers=observers)
+            worker = _ShareWorker(
+                self._app, queues=added[:1], name=self._name, http=http, observers=observers
+            )
             worker.shares = self._fill(worker, [], added)
             _configure(worker.shares, queues)
             self._workers.append(worker)
@@ -122,7 +131,9 @@ class SharedWorker:
         return shares
 
     def _has_room(self) -> bool:
-        return sum(share.running for worker in self._workers for share in worker.shares) < self._total
+        return (
+            sum(share.running for worker in self._workers for share in worker.shares) < self._total
+        )
 
 
 def _configure(shares: Sequence[Slots], queues: Mapping[str, bool]) -> None:

@@ -39,15 +39,18 @@ class ActionResult(msgspec.Struct, frozen=True):
     """The outcome of an action on many jobs.
 
     Attributes:
-        changed: The number of jobs that were changed, including deleted descendants. In a dry run, it is the number of
-            matching jobs.
+        changed: The number of jobs that were changed, including deleted descendants. In a dry run,
+            it is the number of matching jobs.
         signalled: The number of active jobs whose workers were asked to stop.
         skipped: The number of matching jobs that were left unchanged.
-        skip_reasons: An example message for each reason that caused a job to be skipped, such as "KEY_HELD".
-        compensated: The IDs of the failed jobs that a retry or redrive skipped because of `skip_compensated`.
-        handled: In a dry run of a retry or redrive, the IDs of the failed jobs that it would skip because their
-            workflows have handled the failure.
-        warnings: The broker's warnings about a retry or redrive, such as that a job runs outside a concurrency limit.
+        skip_reasons: An example message for each reason that caused a job to be skipped, such as
+            "KEY_HELD".
+        compensated: The IDs of the failed jobs that a retry or redrive skipped because of
+            `skip_compensated`.
+        handled: In a dry run of a retry or redrive, the IDs of the failed jobs that it would skip
+            because their workflows have handled the failure.
+        warnings: The broker's warnings about a retry or redrive, such as that a job runs outside a
+            concurrency limit.
     """
 
     changed: int = 0
@@ -87,5 +90,7 @@ class ActionPages:
             skip_reasons={**getattr(response, "skip_reasons", {}), **self.result.skip_reasons},
             compensated=[*self.result.compensated, *getattr(response, "compensated_job_ids", ())],
             handled=[*self.result.handled, *getattr(response, "handled_job_ids", ())],
-            warnings=list(dict.fromkeys([*self.result.warnings, *getattr(response, "warnings", ())])),
+            warnings=list(
+                dict.fromkeys([*self.result.warnings, *getattr(response, "warnings", ())])
+            ),
         )

@@ -1,7 +1,7 @@
 """Lists the past ticks of a scheduler and runs them, for `Anvil.backfill` and `anvilmq schedule backfill`.
 
-The broker keeps no record of a backfill. Each run key is derived from its tick, so repeating a backfill finds the runs
-that already exist.
+The broker keeps no record of a backfill. Each run key is derived from its tick, so repeating a
+backfill finds the runs that already exist.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ class BackfillRun(msgspec.Struct, frozen=True):
     Attributes:
         tick_at: The scheduled time, with the UTC offset of the schedule's time zone.
         id: The ID of the job or flow. It is empty in a dry run.
-        state: "completed", "failed" or "cancelled". It is "removed" if the job was deleted before its result could be
-            read, and "planned" in a dry run.
+        state: "completed", "failed" or "cancelled". It is "removed" if the job was deleted before
+            its result could be read, and "planned" in a dry run.
         existing: Whether an earlier backfill had already started this run.
         message: Why the run failed or was cancelled.
     """
@@ -62,14 +62,21 @@ async def plan(
     if start_ms >= now_ms:
         raise InvalidOption("start", f"must be in the past, got {start.isoformat()}")
     if end is not None and end_ms <= start_ms:
-        raise InvalidOption("end", f"is exclusive and must be later than {start.isoformat()}, got {end.isoformat()}")
-    # `after_at_ms` is exclusive, so subtract 1. It must stay above 0, which the broker reads as the current time.
-    request = pb.PreviewScheduleRequest(schedule=schedule, after_at_ms=max(start_ms - 1, 1), count=_PREVIEW_PAGE_SIZE)
+        raise InvalidOption(
+            "end", f"is exclusive and must be later than {start.isoformat()}, got {end.isoformat()}"
+        )
+    # `after_at_ms` is exclusive, so subtract 1. It must stay above 0, which the broker reads as the
+    # current time.
+    request = pb.PreviewScheduleRequest(
+        schedule=schedule, after_at_ms=max(start_ms - 1, 1), count=_PREVIEW_PAGE_SIZE
+    )
     # Backfilled runs do not count toward the run limit.
     request.schedule.ClearField("limit")
     runs: list[BackfillRun] = []
     while True:
-        ticks = [tick for tick in (await preview(request)).ticks if tick.at_ms < min(end_ms, now_ms)]
+        ticks = [
+            tick for tick in (await preview(request)).ticks if tick.at_ms < min(end_ms, now_ms)
+        ]
         runs += [BackfillRun(local_time(tick)) for tick in ticks]
         if len(runs) > MAX_RUNS:
             raise InvalidOption(
@@ -84,7 +91,9 @@ async def plan(
 
 def local_time(tick: pb.SchedulePreviewTick) -> datetime:
     """Return the time of a tick with the UTC offset of its schedule."""
-    return datetime.fromtimestamp(tick.at_ms / 1_000, datetime.fromisoformat(tick.local).tzinfo or UTC)
+    return datetime.fromtimestamp(
+        tick.at_ms / 1_000, datetime.fromisoformat(tick.local).tzinfo or UTC
+    )
 
 
 class Backfill:
@@ -108,7 +117,11 @@ class Backfill:
         self.started = 0
 
     async def run(
-        self, planned: Sequence[BackfillRun], trigger: Trigger, wait: Wait, on_finish: Callable[[BackfillRun], object]
+        self,
+        planned: Sequence[BackfillRun],
+        trigger: Trigger,
+        wait: Wait,
+        on_finish: Callable[[BackfillRun], object],
     ) -> list[BackfillRun]:
         """Return the finished runs, oldest first. A failed run does not stop the others, but a failed call does."""
         finished: list[BackfillRun] = []
@@ -127,7 +140,9 @@ class Backfill:
                 await wait_until_at_most(self._parallel - 1)
                 response = await trigger(self.request(run))
                 self.started += 1
-                started = BackfillRun(run.tick_at, response.job_id or response.flow_id, existing=response.existing)
+                started = BackfillRun(
+                    run.tick_at, response.job_id or response.flow_id, existing=response.existing
+                )
                 waits.add(asyncio.create_task(_finish(started, wait)))
             await wait_until_at_most(0)
         finally:
@@ -139,7 +154,8 @@ class Backfill:
     def request(self, run: BackfillRun) -> pb.TriggerSchedulerRequest:
         """Return the request that starts a run, or finds it if an earlier backfill has started it."""
         tick_ms = run_times.unix_ms(run.tick_at)
-        # The key must start with the time, because the broker lists a scheduler's latest manual runs by sorting on it.
+        # The key must start with the time, because the broker lists a scheduler's latest manual
+        # runs by sorting on it.
         key = f"{time_text.iso(tick_ms)}/backfill/{self._run_key}"
         return pb.TriggerSchedulerRequest(name=self._scheduler, run_key=key, tick_at_ms=tick_ms)
 

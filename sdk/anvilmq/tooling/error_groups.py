@@ -15,7 +15,9 @@ _SERVICE: Final = re.compile(r" @(?:job:.+|[\w*.:-]+)$")
 _MAX_SERVICES: Final = 5
 
 
-async def fetch_all(admin: Admin, job_filter: JobFilter, on_page: Callable[[int], object] = int) -> list[ErrorGroup]:
+async def fetch_all(
+    admin: Admin, job_filter: JobFilter, on_page: Callable[[int], object] = int
+) -> list[ErrorGroup]:
     """Return the groups of all matching jobs, largest first. `on_page` receives the number of jobs in each page."""
     request = ListJobsRequest(filter=job_filter, group_errors=True, scan_limit=1_000)
     groups: list[ErrorGroup] = []
@@ -28,8 +30,8 @@ async def fetch_all(admin: Admin, job_filter: JobFilter, on_page: Callable[[int]
 def combine(parts: Iterable[ErrorGroup]) -> list[ErrorGroup]:
     """Merge the groups that have the same pattern, and return them largest first.
 
-    An error that affects many services, such as a host per customer, becomes one group without a service. That group's
-    pattern matches every service as a filter, so it absorbs any others.
+    An error that affects many services, such as a host per customer, becomes one group without a
+    service. That group's pattern matches every service as a filter, so it absorbs any others.
     """
     by_error: dict[str, list[ErrorGroup]] = defaultdict(list)
     for group in parts:

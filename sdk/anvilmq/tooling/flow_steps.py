@@ -10,7 +10,9 @@ from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_template_service_pb2 import FlowTemplate
 
-Phase = Literal["pending", "queued", "running", "awaiting_signal", "completed", "failed", "cancelled", "skipped"]
+Phase = Literal[
+    "pending", "queued", "running", "awaiting_signal", "completed", "failed", "cancelled", "skipped"
+]
 
 SKIP_REASONS: Final = (types.FINISH_REASON_CONDITION_NOT_MET, types.FINISH_REASON_DEPENDENCY_FAILED)
 RUNNING_STATES: Final = (
@@ -36,7 +38,8 @@ class FlowStep(NamedTuple):
     """A step of a graph, or a job of a tree.
 
     Attributes:
-        after: The names of the steps that it waits for. Some may have been removed or may not have been fetched.
+        after: The names of the steps that it waits for. Some may have been removed or may not have
+            been fetched.
         stage: The length of the longest chain of steps before it.
         parents: The names of the loops, items and template steps that contain it, outermost first.
     """
@@ -60,7 +63,11 @@ class FlowStep(NamedTuple):
     @property
     def label(self) -> str:
         """The name, or for an item its index and value."""
-        return f"[{self.name}] {item_name(self.node.item_json)}".rstrip() if self.is_item else self.name
+        return (
+            f"[{self.name}] {item_name(self.node.item_json)}".rstrip()
+            if self.is_item
+            else self.name
+        )
 
     @property
     def is_loop(self) -> bool:
@@ -91,7 +98,9 @@ class FlowStep(NamedTuple):
             return ""
         if not self.node.HasField("item_counts"):
             return (
-                f"{job.child_count - job.pending_children}/{job.child_count} items" if job.child_count else "no items"
+                f"{job.child_count - job.pending_children}/{job.child_count} items"
+                if job.child_count
+                else "no items"
             )
         has_stopped = step.HasField("max_failures") and counts.failed > step.max_failures
         totals = {
@@ -129,7 +138,11 @@ def is_cleaning_up(graph: flows.FlowTree) -> bool:
 def item_name(item_json: str) -> str:
     """Shorten the value of an item. Paths and URLs tend to differ at the end, so it loses its middle."""
     text = item_json[1:].removesuffix('"') or item_json if item_json.startswith('"') else item_json
-    return text if len(text) <= _ITEM_LENGTH else f"{text[: _ITEM_LENGTH // 2]}…{text[-_ITEM_LENGTH // 2 :]}"
+    return (
+        text
+        if len(text) <= _ITEM_LENGTH
+        else f"{text[: _ITEM_LENGTH // 2]}…{text[-_ITEM_LENGTH // 2 :]}"
+    )
 
 
 def describe_decision(decision: flows.Decision) -> str:
@@ -164,21 +177,30 @@ def in_running_order(root: flows.FlowTree) -> list[FlowStep]:
         first = max(stages.values(), default=-1) + 1
         for step in (step for step in ordered if step.node.step.cleanup == is_cleanup):
             stages[step.name] = max([first, *(stages.get(other, -1) + 1 for other in step.after)])
-    return sorted((step._replace(stage=stages[step.name]) for step in steps), key=lambda step: step.stage)
+    return sorted(
+        (step._replace(stage=stages[step.name]) for step in steps), key=lambda step: step.stage
+    )
 
 
-def outline(root: flows.FlowTree, *, fold: bool = True, parents: tuple[str, ...] = ()) -> Iterator[FlowStep]:
+def outline(
+    root: flows.FlowTree, *, fold: bool = True, parents: tuple[str, ...] = ()
+) -> Iterator[FlowStep]:
     """Yield the steps in running order, each followed by the steps or items inside it.
 
-    With `fold`, an inner loop lists only its first items that have failed, are held up or were repaired by hand.
+    With `fold`, an inner loop lists only its first items that have failed, are held up or were
+    repaired by hand.
     """
     steps = in_running_order(root)
     if fold and parents and root.step.kind == flows.STEP_KIND_FOR_EACH:
         failed = [item for item in steps if item.phase == "failed"]
         held = [
-            item for item in steps if item.status == "blocked" or awaits_approval(item.node) or awaits_slot(item.job)
+            item
+            for item in steps
+            if item.status == "blocked" or awaits_approval(item.node) or awaits_slot(item.job)
         ]
-        repaired = [item for item in steps if item.phase == "completed" and _was_repaired(item.node)]
+        repaired = [
+            item for item in steps if item.phase == "completed" and _was_repaired(item.node)
+        ]
         steps = failed[:_MAX_ITEMS] + held[:_MAX_ITEMS] + repaired[:_MAX_ITEMS]
     for step in steps:
         yield step._replace(parents=parents)
@@ -196,13 +218,17 @@ def descendants(node: flows.FlowTree, parents: tuple[str, ...] = ()) -> Iterator
 def _was_repaired(node: flows.FlowTree) -> bool:
     """Return whether a job in a tree was marked as done. A job that a worker completed has no finish message."""
     job = node.job
-    is_marked = job.state == types.JOB_STATE_COMPLETED and bool(job.finish_message) and not job.jobless
+    is_marked = (
+        job.state == types.JOB_STATE_COMPLETED and bool(job.finish_message) and not job.jobless
+    )
     return is_marked or any(map(_was_repaired, node.children))
 
 
 def awaits_approval(node: flows.FlowTree) -> bool:
     """Return whether a node or one of its descendants is waiting for its signal."""
-    return FlowStep("", node, ()).phase == "awaiting_signal" or any(map(awaits_approval, node.children))
+    return FlowStep("", node, ()).phase == "awaiting_signal" or any(
+        map(awaits_approval, node.children)
+    )
 
 
 def awaits_slot(job: types.Job) -> bool:
@@ -226,12 +252,22 @@ def describe_flow(root: flows.FlowTree) -> str:
         return "awaiting_slot"
     if awaits_approval(root):
         return "awaiting_approval"
-    return "cleaning_up" if is_cleaning_up(root) else "cancelling" if root.job.cancel_requested else "running"
+    return (
+        "cleaning_up"
+        if is_cleaning_up(root)
+        else "cancelling"
+        if root.job.cancel_requested
+        else "running"
+    )
 
 
 def _tree_steps(node: flows.FlowTree, name: str, prefix: str) -> Iterator[FlowStep]:
-    # Keys are unique only among siblings and can contain any character, so fall back to the ID if a path is ambiguous.
-    keys = [child.job.job_id if "/" in child.job.node_key else child.job.node_key for child in node.children]
+    # Keys are unique only among siblings and can contain any character, so fall back to the ID if a
+    # path is ambiguous.
+    keys = [
+        child.job.job_id if "/" in child.job.node_key else child.job.node_key
+        for child in node.children
+    ]
     names = [f"{prefix}{key}" if f"{prefix}{key}" != name else f"{key}/" for key in keys]
     for child, child_name in zip(node.children, names, strict=True):
         yield from _tree_steps(child, child_name, f"{child_name}/")

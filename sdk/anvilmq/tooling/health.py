@@ -22,7 +22,9 @@ QueueCondition = Literal[
     "blocked",
     "group_held",
 ]
-SchedulerCondition = Literal["cannot_run", "suspended", "blocked", "no_worker", "failing", "overdue", "cancelled"]
+SchedulerCondition = Literal[
+    "cannot_run", "suspended", "blocked", "no_worker", "failing", "overdue", "cancelled"
+]
 
 SLOW_WAIT_MS: Final = 5 * 60_000
 _MIN_FAILED_ATTEMPTS: Final = 5
@@ -31,13 +33,16 @@ _MIN_FAILED_ATTEMPTS: Final = 5
 def queue_conditions(queue: Queue) -> list[QueueCondition]:
     """Return the conditions that apply to a queue. Request the queue with `count_due_as_waiting`."""
     recent = queue.recent
-    # A queue is failing if at least half of its recent attempts failed, or its jobs are retrying and none completes.
+    # A queue is failing if at least half of its recent attempts failed, or its jobs are retrying
+    # and none completes.
     has_failures = queue.retrying_count > 0 or recent.failed_attempts >= _MIN_FAILED_ATTEMPTS
     is_failing = has_failures and recent.failed_attempts >= recent.completed
     is_paused, is_limited = queue.config.paused, queue.rate_limited_until_at_ms > 0
-    # With many delayed jobs, the waiting count can miss those that are due. The waiting time includes them.
+    # With many delayed jobs, the waiting count can miss those that are due. The waiting time
+    # includes them.
     has_ready_jobs = queue.counts.waiting > 0 or queue.oldest_waiting_age_ms > 0
-    # A queue that is held has no demand, so a pool that scales to zero is right to have no worker for it.
+    # A queue that is held has no demand, so a pool that scales to zero is right to have no worker
+    # for it.
     lacks_worker = has_ready_jobs and not (queue.connected_workers or is_paused or is_limited)
     conditions: dict[QueueCondition, bool] = {
         "failing": is_failing,

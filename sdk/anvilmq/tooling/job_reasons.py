@@ -34,7 +34,9 @@ async def fetch_worker_absence(admin: Admin, job: types.Job) -> str:
     with contextlib.suppress(errors.AnvilError):
         if job.state == types.JOB_STATE_ACTIVE:
             pages = paging.all_pages(request, lambda: admin.list_workers(request))
-            if job.worker_id not in {worker.identity.worker_id async for page in pages for worker in page.workers}:
+            if job.worker_id not in {
+                worker.identity.worker_id async for page in pages for worker in page.workers
+            }:
                 return "that worker has no session, so it is frozen, has died or is cut off, unless it polls for jobs"
     return ""
 
@@ -46,7 +48,9 @@ def explain_state(job: types.Job, now_ms: int) -> str:
         since = time_text.short(now_ms - job.blocked.since_at_ms)
         if job.state != types.JOB_STATE_ACTIVE:
             return f"{state}: held for {since}, because {job.blocked.message}{_other_obstacle(job, now_ms)}"
-        return f"active on worker {job.worker_id}, but blocked for {since}: {_cause_and_remedy(job)}"
+        return (
+            f"active on worker {job.worker_id}, but blocked for {since}: {_cause_and_remedy(job)}"
+        )
     if job.state == types.JOB_STATE_ACTIVE:
         return f"active on worker {job.worker_id}, lease expires {_when(job.lease_expires_at_ms, now_ms)}"
     if job.finished_at_ms:
@@ -71,7 +75,9 @@ def _cause_and_remedy(job: types.Job) -> str:
     cause = describe_blocked(job.blocked)
     if job.blocked.reason != "PodNotStarting":
         return cause
-    remedy = f"If you change the pod's spec, run `anvilmq job cancel {job.job_id}` and start a new run"
+    remedy = (
+        f"If you change the pod's spec, run `anvilmq job cancel {job.job_id}` and start a new run"
+    )
     return f"{cause.rstrip('.')}. {remedy}"
 
 
@@ -101,7 +107,9 @@ def _describe_obstacle(job: types.Job, now_ms: int) -> str:
         worker=wait.holder_worker_id or "another worker",
         queue=job.queue,
         ahead=_ahead(wait.jobs_ahead),
-        stopped=f"halted because job {wait.holder_job_id} failed" if wait.holder_job_id else "paused",
+        stopped=f"halted because job {wait.holder_job_id} failed"
+        if wait.holder_job_id
+        else "paused",
         children=wait.pending_children,
         waits=_waits(wait),
         steps=_steps(wait),
@@ -120,14 +128,17 @@ def _describe_obstacle(job: types.Job, now_ms: int) -> str:
 
 def uncounted_runs(count: int) -> str:
     """Explain that a template's concurrency limit does not apply to some of its runs."""
-    runs = "1 unfinished run, because it" if count == 1 else f"{count:,} unfinished runs, because they"
+    runs = (
+        "1 unfinished run, because it" if count == 1 else f"{count:,} unfinished runs, because they"
+    )
     return f"the concurrency limit does not count {runs} began before the limit was added, or its key or name changed"
 
 
 def describe_slot_wait(wait: types.WaitInfo, holder_name: str = "") -> str:
     """Describe a run's place in line for a concurrency slot, and the run that holds the slot.
 
-    The holder is shown as `holder_name`, or else by its ID. It is omitted if the broker has not disclosed it.
+    The holder is shown as `holder_name`, or else by its ID. It is omitted if the broker has not
+    disclosed it.
     """
     place = f"number {wait.jobs_ahead + 1}" if wait.jobs_ahead < 1_000 else "behind 1000 or more"
     holder = f", held by {holder_name or wait.holder_job_id}" if wait.holder_job_id else ""
@@ -192,29 +203,47 @@ def _waits(wait: types.WaitInfo) -> str:
 
 
 def _steps(wait: types.WaitInfo) -> str:
-    listed, others = ", ".join(wait.steps[:_MAX_LISTED_WAITS]), wait.pending_children - _MAX_LISTED_WAITS
-    return f"{listed} and {others} more" if others > 0 else listed or "the broker to continue its flow"
+    listed, others = (
+        ", ".join(wait.steps[:_MAX_LISTED_WAITS]),
+        wait.pending_children - _MAX_LISTED_WAITS,
+    )
+    return (
+        f"{listed} and {others} more" if others > 0 else listed or "the broker to continue its flow"
+    )
 
 
 def _blocked(wait: types.WaitInfo) -> str:
     # Omit the timestamp. It records when the parent began to wait, not when the child failed.
     ended = "was cancelled" if wait.holder_state == types.JOB_STATE_CANCELLED else "failed"
-    others = f"; {wait.pending_children - 1} more children are pending" if wait.pending_children > 1 else ""
+    others = (
+        f"; {wait.pending_children - 1} more children are pending"
+        if wait.pending_children > 1
+        else ""
+    )
     remedy = "Retry the child with `anvilmq job retry`, or remove it with `anvilmq job rm`"
     return f"blocked because child {wait.holder_job_id} {ended}. {remedy}{others}"
 
 
 def _last_release(job: types.Job) -> str:
-    # A worker releases a job with a delay if it has no handler for it. Reporting only the delay would hide that.
+    # A worker releases a job with a delay if it has no handler for it. Reporting only the delay
+    # would hide that.
     last = job.attempts[-1] if job.attempts else types.Attempt()
-    reason = proto_values.error_text(last.error) if last.outcome == types.ATTEMPT_OUTCOME_RELEASED else ""
+    reason = (
+        proto_values.error_text(last.error)
+        if last.outcome == types.ATTEMPT_OUTCOME_RELEASED
+        else ""
+    )
     return f"; last released: {reason}" if reason and not job.blocked.reason else ""
 
 
 def _when(at_ms: int, now_ms: int) -> str:
     if not at_ms:
         return "at an unknown time"
-    return f"in {time_text.short(at_ms - now_ms)}" if at_ms > now_ms else f"{time_text.short(now_ms - at_ms)} ago"
+    return (
+        f"in {time_text.short(at_ms - now_ms)}"
+        if at_ms > now_ms
+        else f"{time_text.short(now_ms - at_ms)} ago"
+    )
 
 
 def _ahead(jobs: int) -> str:

@@ -18,18 +18,21 @@ if TYPE_CHECKING:
 async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
     """Raise FailedPrecondition if retrying from a step would need files from a deleted workspace.
 
-    That is the case if the retry repeats some of the steps that used the workspace, but not all of them.
+    That is the case if the retry repeats some of the steps that used the workspace, but not all of
+    them.
 
     Args:
         admin: The connection to the broker.
         job_id: The step to retry from.
-        retry_from: How the error tells the user to retry from another step, such as "use --from". That step's path is
-            appended.
+        retry_from: How the error tells the user to retry from another step, such as "use --from".
+            That step's path is appended.
     """
     await check(admin, RetryJobRequest(job_id=job_id), retry_from=retry_from)
 
 
-async def check(admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, retry_from: str) -> None:
+async def check(
+    admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, retry_from: str
+) -> None:
     """Refuse a retry that repeats some, but not all, of the steps that used a deleted workspace.
 
     The repeated steps would lack the files of the others. They are taken from the broker's dry run
@@ -58,13 +61,17 @@ async def check(admin: Admin, request: RetryFlowRequest | RetryJobRequest, *, re
     if repeated is None:
         repeated = _guess_repeated(root, [*step.parents, step.name]) if step else set()
     # `users` has the IDs of the jobs that used one deleted workspace.
-    partly_repeated = [users for users in users_by_workspace if users & repeated and users - repeated]
+    partly_repeated = [
+        users for users in users_by_workspace if users & repeated and users - repeated
+    ]
     if not partly_repeated:
         return
     suggested = _last_step_that_repeats(set[str]().union(*partly_repeated), root, steps)
     subject = f"the retry of {step.path!r}" if step else "the retry"
     problem = f"{subject} needs files from a workspace that was deleted when its run succeeded"
-    remedy = f"start a new run, or {retry_from} {suggested.path}" if suggested else "start a new run"
+    remedy = (
+        f"start a new run, or {retry_from} {suggested.path}" if suggested else "start a new run"
+    )
     raise errors.FailedPrecondition(f"{problem}; {remedy}")
 
 
@@ -78,7 +85,9 @@ def _last_step_that_repeats(
     return None
 
 
-async def _completed_steps_in_plan(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> set[str] | None:
+async def _completed_steps_in_plan(
+    admin: Admin, request: RetryFlowRequest | RetryJobRequest
+) -> set[str] | None:
     """Return the IDs of the completed steps that a retry repeats, or None if the broker cannot list them."""
     try:
         plan = await retry_plans.fetch(admin, request)
@@ -86,7 +95,8 @@ async def _completed_steps_in_plan(admin: Admin, request: RetryFlowRequest | Ret
         return None
     if plan.truncated:
         return None
-    # Leave out the root, which has no path, and the steps that the retry marks as done instead of running them.
+    # Leave out the root, which has no path, and the steps that the retry marks as done instead of
+    # running them.
     steps_to_run = [step for step in plan.steps if step.path and not step.done]
     return {step.job_id for step in steps_to_run if retry_plans.has_completed(step)}
 
@@ -100,7 +110,9 @@ async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
     users: defaultdict[str, set[str]] = defaultdict(set)
     completed: set[str] = set()
     selection = JobFilter(flow_id=flow_id, states=[types.JOB_STATE_COMPLETED])
-    request = ListJobsRequest(filter=selection, view=types.JOB_VIEW_FULL, page_size=1_000, omit_payloads=True)
+    request = ListJobsRequest(
+        filter=selection, view=types.JOB_VIEW_FULL, page_size=1_000, omit_payloads=True
+    )
     async for page in paging.all_pages(request, lambda: admin.list_jobs(request)):
         for job in page.jobs:
             completed.add(job.job_id)
@@ -115,8 +127,9 @@ async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
 def _guess_repeated(graph: FlowTree, path: list[str]) -> set[str]:
     """Return the IDs of the jobs that a retry from one step would probably repeat, without asking the broker.
 
-    `path` has the names that lead from `graph` down to the step, and is empty for `graph` itself. The result covers the
-    step, the steps after it in each enclosing graph, and all of their descendants.
+    `path` has the names that lead from `graph` down to the step, and is empty for `graph` itself.
+    The result covers the step, the steps after it in each enclosing graph, and all of their
+    descendants.
     """
     if not path:
         return {node.job.job_id for node in proto_values.walk(graph)}

@@ -36,7 +36,11 @@ def enum_label(enum: Any, number: int) -> str:
 def enum_values(enum: Any) -> dict[str, int]:
     """Map an enum's short names to their numbers, excluding the unspecified value."""
     prefix = _prefix(enum)
-    return {value.name.removeprefix(prefix).lower(): value.number for value in enum.DESCRIPTOR.values if value.number}
+    return {
+        value.name.removeprefix(prefix).lower(): value.number
+        for value in enum.DESCRIPTOR.values
+        if value.number
+    }
 
 
 def to_datetime(at_ms: int) -> datetime | None:
@@ -65,14 +69,20 @@ def walk(node: _Node) -> Iterator[_Node]:
 def unavailable_result(job: types_pb2.Job) -> str:
     """Return a sentence that explains why a job's result is not available, or an empty string if it is."""
     is_unavailable = job.result_content_type == UNAVAILABLE
-    return f"the result is not available, because {job.result.decode(errors='replace')}" if is_unavailable else ""
+    return (
+        f"the result is not available, because {job.result.decode(errors='replace')}"
+        if is_unavailable
+        else ""
+    )
 
 
 def decode_payloads(message: Message, fields: dict[str, Any]) -> None:
     """Replace base64 JSON payloads in place. They get a new key so that a JSON string is never mistaken for base64."""
     for field, value in message.ListFields():
         if isinstance(value, bytes) and field.name in {"data", "result"}:
-            content_type = fields.get("contentType" if field.name == "data" else "resultContentType")
+            content_type = fields.get(
+                "contentType" if field.name == "data" else "resultContentType"
+            )
             if content_type in {None, "application/json"}:
                 with contextlib.suppress(msgspec.DecodeError, ValueError, RecursionError):
                     fields[f"decoded{field.name.title()}"] = msgspec.json.decode(value)

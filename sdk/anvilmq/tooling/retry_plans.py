@@ -6,7 +6,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from anvilmq_proto.v1 import types_pb2 as types
-from anvilmq_proto.v1.flow_service_pb2 import PlannedStep, PlanRetryRequest, PlanRetryResponse, RetryFlowRequest
+from anvilmq_proto.v1.flow_service_pb2 import (
+    PlannedStep,
+    PlanRetryRequest,
+    PlanRetryResponse,
+    RetryFlowRequest,
+)
 from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
 
 if TYPE_CHECKING:
@@ -26,7 +31,8 @@ async def fetch(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> Pl
 def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
     """Name the steps to mark as done. A single one uses the field that older brokers also know."""
     distinct = list(dict.fromkeys(steps))
-    # An empty name goes into the list, because an empty `done_step` would mean that no step was named.
+    # An empty name goes into the list, because an empty `done_step` would mean that no step was
+    # named.
     if len(distinct) == 1 and distinct[0]:
         request.done_step = distinct[0]
     else:
@@ -36,11 +42,17 @@ def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
 def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:
     """Return the steps that will run, without the graphs and loops that only contain other steps of the plan.
 
-    A step with `done` set is left out too, because the retry records it as completed without running it.
+    A step with `done` set is left out too, because the retry records it as completed without
+    running it.
     """
-    # A path such as "each.2" shows that the step "each" contains another. A jobless step has no handler of its own.
+    # A path such as "each.2" shows that the step "each" contains another. A jobless step has no
+    # handler of its own.
     containers = {step.path.rpartition(".")[0] for step in plan.steps}
-    return [step for step in plan.steps if not step.done and not (step.jobless and step.path in containers)]
+    return [
+        step
+        for step in plan.steps
+        if not step.done and not (step.jobless and step.path in containers)
+    ]
 
 
 def has_completed(step: PlannedStep) -> bool:

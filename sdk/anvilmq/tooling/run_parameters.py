@@ -16,7 +16,9 @@ async def fetch(admin: Admin, flow_ids: Sequence[str]) -> list[FlowSummary]:
     """Return the summaries of the flows that still exist, with their parameters."""
     flows: list[FlowSummary] = []
     for start in range(0, len(flow_ids), _FLOWS_PER_CALL):
-        request = BatchGetFlowsRequest(flow_ids=flow_ids[start : start + _FLOWS_PER_CALL], include_source=True)
+        request = BatchGetFlowsRequest(
+            flow_ids=flow_ids[start : start + _FLOWS_PER_CALL], include_source=True
+        )
         flows += (await admin.batch_get_flows(request)).flows
     return flows
 
@@ -30,7 +32,8 @@ def split(parameters_json: str) -> dict[str, str]:
 def labels(flows: Iterable[FlowSummary]) -> dict[str, str]:
     """Return text such as `day="2030-01-31"` by flow ID.
 
-    The parameters that vary most among a template's runs come first, so that a shortened label still tells them apart.
+    The parameters that vary most among a template's runs come first, so that a shortened label
+    still tells them apart.
     """
     runs = list(flows)
     values: dict[tuple[str, str], set[str]] = {}

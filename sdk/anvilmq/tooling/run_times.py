@@ -34,8 +34,8 @@ def to_request_ms(at: date | None, time_zone: str) -> int:
     try:
         _zone("time_zone", time_zone)  # This only checks that the zone exists.
     except InvalidOption:
-        # If this machine has zone data, the name is wrong. If it has none, continue, because a time with a UTC offset
-        # needs no zone, and `to_ms` reports the missing data for any other.
+        # If this machine has zone data, the name is wrong. If it has none, continue, because a time
+        # with a UTC offset needs no zone, and `to_ms` reports the missing data for any other.
         if available_timezones():
             problem = f"unknown time zone {time_zone!r}; use an IANA name, such as Europe/Berlin"
             raise InvalidOption("time_zone", problem) from None
@@ -71,10 +71,12 @@ def to_ms(option: str, moment: date, zone_name: str) -> int:
     """Convert a date or a datetime to Unix milliseconds. A date, or a time without an offset, is in the named zone.
 
     Raises:
-        InvalidOption: The zone is unknown, or a clock change makes the time ambiguous. The error names `option`.
+        InvalidOption: The zone is unknown, or a clock change makes the time ambiguous. The error
+            names `option`.
     """
     if not isinstance(moment, datetime):
-        # If a clock change skips or repeats midnight, this still resolves to the first moment of the day.
+        # If a clock change skips or repeats midnight, this still resolves to the first moment of
+        # the day.
         return unix_ms(datetime.combine(moment, time.min, _zone(option, zone_name)))
     if moment.tzinfo is not None:
         return unix_ms(moment)
@@ -93,7 +95,8 @@ def _zone(option: str, name: str) -> tzinfo:
     """Return the named IANA time zone, or UTC for "".
 
     Raises:
-        InvalidOption: This machine has no data for the zone. The error blames the argument that `option` names.
+        InvalidOption: This machine has no data for the zone. The error blames the argument that
+            `option` names.
     """
     if name in {"", "UTC", "Etc/UTC"}:
         return UTC
@@ -101,7 +104,8 @@ def _zone(option: str, name: str) -> tzinfo:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise InvalidOption(
-            option, f"this machine has no data for {name}; run `pip install tzdata` or give a time with a UTC offset"
+            option,
+            f"this machine has no data for {name}; run `pip install tzdata` or give a time with a UTC offset",
         ) from error
 
 

@@ -23,7 +23,8 @@ class Entry(NamedTuple):
     Attributes:
         kind: "step", "sleep", "wait", "call", "signal", "message", "patch" or "compensation".
         status: For example "done", "waiting", "retried", "failed", "timed out" or "set aside".
-        duration_ms: How long it took or has taken so far, or None if that is unknown or does not apply.
+        duration_ms: How long it took or has taken so far, or None if that is unknown or does not
+            apply.
         note: The number of a step's try, or what a wait is for.
         due_at_ms: When a wait that has not ended will end, or 0.
         error: The error of a failed try or call, or of a value that was set aside.
@@ -49,11 +50,15 @@ class Entry(NamedTuple):
 def of_job(job: types.Job, now_ms: int) -> list[Entry]:
     """Return the job's timeline, ordered by start time."""
     tries = {stored.name: stored.tries for stored in job.checkpoints if stored.tries}
-    entries = [entry for stored in job.checkpoints for entry in _entries(job, stored, tries, now_ms)]
+    entries = [
+        entry for stored in job.checkpoints for entry in _entries(job, stored, tries, now_ms)
+    ]
     return sorted(entries, key=lambda entry: entry.started_at_ms)
 
 
-def _entries(job: types.Job, stored: types.Checkpoint, tries: dict[str, int], now_ms: int) -> Iterator[Entry]:
+def _entries(
+    job: types.Job, stored: types.Checkpoint, tries: dict[str, int], now_ms: int
+) -> Iterator[Entry]:
     kind = _KINDS.get(stored.kind) or proto_values.enum_name(types.CheckpointKind, stored.kind)
     status = proto_values.enum_name(types.CheckpointStatus, stored.status).replace("_", " ")
     started_at_ms, error = (
@@ -65,35 +70,51 @@ def _entries(job: types.Job, stored: types.Checkpoint, tries: dict[str, int], no
     if stored.kind == types.CHECKPOINT_KIND_STEP:
         yield entry._replace(note=f"try {tries[stored.name] + 1}" if stored.name in tries else "")
     elif stored.kind == types.CHECKPOINT_KIND_STEP_FAILURE:
-        yield from _tries(entry, is_waiting=status == "pending" and not (job.finished_at_ms or stored.abandoned))
+        yield from _tries(
+            entry, is_waiting=status == "pending" and not (job.finished_at_ms or stored.abandoned)
+        )
     elif stored.kind == types.CHECKPOINT_KIND_PATCH:
         yield entry._replace(status="skipped" if stored.value == b"false" else "taken")
     elif stored.kind in _INBOX:
-        status = {"pending": "unread", "failed": "set aside"}.get(status, "received" if kind == "signal" else "read")
+        status = {"pending": "unread", "failed": "set aside"}.get(
+            status, "received" if kind == "signal" else "read"
+        )
         kind = "signal" if stored.name.startswith("#") else kind
-        yield entry._replace(kind=kind, name=stored.signal or stored.name, status=status, duration_ms=None)
+        yield entry._replace(
+            kind=kind, name=stored.signal or stored.name, status=status, duration_ms=None
+        )
     elif stored.kind == types.CHECKPOINT_KIND_COMPENSATION:
         if stored.due_at_ms:
             status = (
-                "running" if not job.finished_at_ms else "failed" if job.state == types.JOB_STATE_FAILED else "done"
+                "running"
+                if not job.finished_at_ms
+                else "failed"
+                if job.state == types.JOB_STATE_FAILED
+                else "done"
             )
             duration_ms = (job.finished_at_ms or now_ms) - started_at_ms
             yield entry._replace(name="after cancellation", status=status, duration_ms=duration_ms)
     elif stored.kind != types.CHECKPOINT_KIND_LATE_BRANCH:
         names = " or ".join([stored.signal] if stored.signal else stored.signals)
         entry = entry._replace(note=f"for {names}" if names and names != stored.name else "")
-        was_left = not stored.turn and (stored.abandoned or (job.finished_at_ms and status == "pending"))
+        was_left = not stored.turn and (
+            stored.abandoned or (job.finished_at_ms and status == "pending")
+        )
         if was_left or 0 < job.finished_at_ms < stored.ended_at_ms:
             yield entry._replace(status="abandoned", duration_ms=None)
         elif status == "pending":
-            yield entry._replace(status="waiting", duration_ms=now_ms - started_at_ms, due_at_ms=stored.due_at_ms)
+            yield entry._replace(
+                status="waiting", duration_ms=now_ms - started_at_ms, due_at_ms=stored.due_at_ms
+            )
         else:
             yield entry
 
 
 def _tries(step: Entry, *, is_waiting: bool) -> Iterator[Entry]:
     stored = step.source
-    for number, failed in enumerate(stored.failed_tries, stored.tries - len(stored.failed_tries) + 1):
+    for number, failed in enumerate(
+        stored.failed_tries, stored.tries - len(stored.failed_tries) + 1
+    ):
         is_last = number == stored.tries
         yield step._replace(
             status="failed"
@@ -111,4 +132,6 @@ def _tries(step: Entry, *, is_waiting: bool) -> Iterator[Entry]:
 
 def attempts(job: types.Job) -> list[types.Attempt]:
     """Return the job's attempts without its suspensions, which brokers of version 0.2 stored as attempts."""
-    return [attempt for attempt in job.attempts if attempt.outcome != types.ATTEMPT_OUTCOME_SUSPENDED]
+    return [
+        attempt for attempt in job.attempts if attempt.outcome != types.ATTEMPT_OUTCOME_SUSPENDED
+    ]

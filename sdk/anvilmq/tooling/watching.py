@@ -30,7 +30,8 @@ async def follow(
     """Yield responses, and resume from the last cursor after a transient error.
 
     Args:
-        start_timeout_s: How long to retry before the first response. Later outages are retried indefinitely.
+        start_timeout_s: How long to retry before the first response. Later outages are retried
+            indefinitely.
         on_disconnect: Called once each time a working stream is lost.
     """
     request = copy.copy(request)
@@ -41,7 +42,12 @@ async def follow(
         try:
             async with aclosing(admin.watch_events(request)) as responses:
                 async for response in responses:
-                    request.cursor, deadline, connected, token_reloaded = response.cursor, math.inf, True, False
+                    request.cursor, deadline, connected, token_reloaded = (
+                        response.cursor,
+                        math.inf,
+                        True,
+                        False,
+                    )
                     yield response
             raise errors.Unavailable("the broker closed the event stream")
         except errors.CallError as error:
@@ -55,4 +61,8 @@ async def follow(
             if connected:
                 connected, outage_began_at = False, now
                 on_disconnect(error)
-            await clock.sleep(retry.delay_s(min(now - outage_began_at, _MAX_COUNTED_OUTAGE_S), random.random(), error))
+            await clock.sleep(
+                retry.delay_s(
+                    min(now - outage_began_at, _MAX_COUNTED_OUTAGE_S), random.random(), error
+                )
+            )

@@ -12,9 +12,12 @@ class _Dumper(yaml.SafeDumper):
 
 
 def _represent_str(dumper: _Dumper, text: str) -> yaml.ScalarNode:
-    # PyYAML would leave `y` and `1e3` unquoted, but other parsers read them as a boolean and a number.
+    # PyYAML would leave `y` and `1e3` unquoted, but other parsers read them as a boolean and a
+    # number.
     needs_quotes = re.match(r"[-+.0-9]|[yYnN]$", text) or not text.isprintable()
-    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style='"' if needs_quotes else None)
+    return dumper.represent_scalar(
+        "tag:yaml.org,2002:str", text, style='"' if needs_quotes else None
+    )
 
 
 _Dumper.add_representer(str, _represent_str)
@@ -36,7 +39,11 @@ _ManifestDumper.add_representer(str, _represent_script)
 def dump_manifests(manifests: Iterable[Any], *, allow_unicode: bool) -> str:
     """Return YAML documents for people to edit, in which multi-line text keeps its line breaks."""
     return yaml.dump_all(
-        manifests, Dumper=_ManifestDumper, sort_keys=False, allow_unicode=allow_unicode, width=float("inf")
+        manifests,
+        Dumper=_ManifestDumper,
+        sort_keys=False,
+        allow_unicode=allow_unicode,
+        width=float("inf"),
     )
 
 

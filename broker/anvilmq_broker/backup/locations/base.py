@@ -47,7 +47,11 @@ class Location(ABC):
 
     def backup_names(self) -> list[str]:
         """List the names of the complete backups."""
-        return sorted(name.removesuffix(".json") for name in self.file_names() if manifests.FILE_NAME.fullmatch(name))
+        return sorted(
+            name.removesuffix(".json")
+            for name in self.file_names()
+            if manifests.FILE_NAME.fullmatch(name)
+        )
 
     def backups(self) -> list[Listed]:
         """List the complete backups, newest first. This reads every manifest."""
@@ -56,7 +60,11 @@ class Location(ABC):
             manifest = None
             with suppress(BackupError, OSError):
                 manifest = self.read_manifest(name)
-            listed.append(Listed((manifest and manifest.sequence) or manifests.time_in_name(name), name, manifest))
+            listed.append(
+                Listed(
+                    (manifest and manifest.sequence) or manifests.time_in_name(name), name, manifest
+                )
+            )
         return sorted(listed, reverse=True)
 
     def delete_backup(self, name: str) -> None:
@@ -71,13 +79,19 @@ class Location(ABC):
             with self.open(f"{name}.json") as file:
                 manifest = msgspec.json.decode(file.read(manifests.MAX_BYTES), type=Manifest)
         except FileNotFoundError:
-            raise BackupError(f"{url} does not exist; a backup needs both its .db file and its .json file") from None
+            raise BackupError(
+                f"{url} does not exist; a backup needs both its .db file and its .json file"
+            ) from None
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-            raise BackupError(f"{url} is not a valid backup manifest ({error}); use another backup") from None
+            raise BackupError(
+                f"{url} is not a valid backup manifest ({error}); use another backup"
+            ) from None
         # The files may have been renamed, and a manifest must not be able to refer to another path.
         return msgspec.structs.replace(manifest, name=name)
 
-    def read_database(self, manifest: Manifest, on_progress: OnProgress, output: IO[bytes] | None = None) -> None:
+    def read_database(
+        self, manifest: Manifest, on_progress: OnProgress, output: IO[bytes] | None = None
+    ) -> None:
         """Read a backup's database, optionally into `output`. Raise BackupError if it differs from the manifest."""
         digest, size = hashlib.sha256(), 0
         with self.open(f"{manifest.name}.db") as file:
@@ -89,6 +103,10 @@ class Location(ABC):
                 on_progress(Progress("reading", size, manifest.size_bytes))
         url = f"{self.url}/{manifest.name}.db"
         if size < manifest.size_bytes:
-            raise BackupError(f"{url} is truncated ({size} of {manifest.size_bytes} bytes); use another backup")
+            raise BackupError(
+                f"{url} is truncated ({size} of {manifest.size_bytes} bytes); use another backup"
+            )
         if digest.hexdigest() != manifest.sha256:
-            raise BackupError(f"{url} does not match the checksum in its manifest; use another backup")
+            raise BackupError(
+                f"{url} does not match the checksum in its manifest; use another backup"
+            )

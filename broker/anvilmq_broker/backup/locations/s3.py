@@ -20,8 +20,9 @@ from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.progress import OnProgress, Progress
 
 _CONFIG: Final = Config(connect_timeout=10, retries={"mode": "standard"})
-# Many S3-compatible servers reject the optional checksums. Backups are read back and compared by SHA-256 instead.
-# Unlike values in Config, these defaults yield to the environment and to the AWS configuration file.
+# Many S3-compatible servers reject the optional checksums. Backups are read back and compared by
+# SHA-256 instead. Unlike values in Config, these defaults yield to the environment and to the AWS
+# configuration file.
 _DEFAULTS: Final = {
     name: (name, f"AWS_{name.upper()}", "when_required", None)
     for name in ("request_checksum_calculation", "response_checksum_validation")
@@ -35,21 +36,31 @@ class S3Location(Location):
         self.url = url.rstrip("/")
         self._bucket, _, self._prefix = f"{self.url}/".removeprefix("s3://").partition("/")
         with _as_os_error():
-            self._client = boto3.Session(botocore_session=Session(_DEFAULTS)).client("s3", config=_CONFIG)
+            self._client = boto3.Session(botocore_session=Session(_DEFAULTS)).client(
+                "s3", config=_CONFIG
+            )
         for operation in ("PutObject", "UploadPart"):
-            self._client.meta.events.register(f"before-parameter-build.s3.{operation}", _add_content_md5)
+            self._client.meta.events.register(
+                f"before-parameter-build.s3.{operation}", _add_content_md5
+            )
 
     def file_names(self) -> list[str]:
         with _as_os_error():
             paginator = self._client.get_paginator("list_objects_v2")
             pages = paginator.paginate(Bucket=self._bucket, Prefix=self._prefix, Delimiter="/")
-            return [item["Key"].removeprefix(self._prefix) for page in pages for item in page.get("Contents", ())]
+            return [
+                item["Key"].removeprefix(self._prefix)
+                for page in pages
+                for item in page.get("Contents", ())
+            ]
 
     @contextmanager
     def open(self, file_name: str) -> Iterator[IO[bytes]]:
         with _as_os_error():
             try:
-                response = self._client.get_object(Bucket=self._bucket, Key=self._prefix + file_name)
+                response = self._client.get_object(
+                    Bucket=self._bucket, Key=self._prefix + file_name
+                )
             except self._client.exceptions.NoSuchKey:
                 raise FileNotFoundError(f"{self.url}/{file_name} does not exist") from None
             with closing(response["Body"]) as body:
@@ -67,7 +78,11 @@ class S3Location(Location):
         config = TransferConfig(use_threads=False)
         with _as_os_error():
             self._client.upload_file(
-                str(source), self._bucket, self._prefix + source.name, Callback=advance, Config=config
+                str(source),
+                self._bucket,
+                self._prefix + source.name,
+                Callback=advance,
+                Config=config,
             )
 
     def delete(self, file_name: str) -> None:
@@ -91,6 +106,10 @@ def _as_os_error() -> Iterator[None]:
     try:
         yield
     except SSLError as error:
-        raise OSError(f"{error}; if the server uses a private CA, set AWS_CA_BUNDLE to its certificate") from error
+        raise OSError(
+            f"{error}; if the server uses a private CA, set AWS_CA_BUNDLE to its certificate"
+        ) from error
     except (Boto3Error, BotoCoreError, ClientError) as error:
-        raise OSError(f"{str(error).rstrip('.')}; check the bucket, the endpoint and the AWS credentials") from error
+        raise OSError(
+            f"{str(error).rstrip('.')}; check the bucket, the endpoint and the AWS credentials"
+        ) from error

@@ -31,15 +31,17 @@ def open_location(url: str) -> Location:
 
         raise BackupError(missing_dependency(error, "s3")) from error
     except ValueError as error:
-        raise BackupError(f"cannot use {url}: {error}; check AWS_ENDPOINT_URL and the other AWS settings") from error
+        raise BackupError(
+            f"cannot use {url}: {error}; check AWS_ENDPOINT_URL and the other AWS settings"
+        ) from error
 
 
 @contextmanager
 def selected_backup(source: str, on_progress: OnProgress) -> Iterator[tuple[Location, Manifest]]:
     """Provide the backup that either of its files names, or the newest backup in a directory or S3 prefix.
 
-    If the newest backup turns out to be unusable, the error names an intact one. That one is never used in its place,
-    because it would lose more jobs than the administrator expects.
+    If the newest backup turns out to be unusable, the error names an intact one. That one is never
+    used in its place, because it would lose more jobs than the administrator expects.
     """
     parent, file_name = posixpath.split(source)
     name, extension = posixpath.splitext(file_name)
@@ -49,7 +51,9 @@ def selected_backup(source: str, on_progress: OnProgress) -> Iterator[tuple[Loca
         return
     location = open_location(source)
     if not (backups := location.backups()):
-        raise BackupError(f"{source} contains no backups; check the location, or name a backup's .db file")
+        raise BackupError(
+            f"{source} contains no backups; check the location, or name a backup's .db file"
+        )
     newest, *older = backups
     try:
         yield location, location.read_manifest(newest.name)

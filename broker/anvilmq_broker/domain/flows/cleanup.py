@@ -1,6 +1,7 @@
 """Decides how a graph stops, cleans up and finishes (rules 9.8 and 9.11).
 
-A node that is cancelled or passes its deadline is *stopping* for as long as a clean-up step below it is unfinished.
+A node that is cancelled or passes its deadline is *stopping* for as long as a clean-up step below
+it is unfinished.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ DEFERRED = "CleanupDeferred"
 """The reason that a worker reports while a clean-up step waits for the work of an earlier step to stop."""
 
 
-def spare(jobs: Sequence[Job], parents: Mapping[int, int], target: int, owing: set[int]) -> tuple[set[int], set[int]]:
+def spare(
+    jobs: Sequence[Job], parents: Mapping[int, int], target: int, owing: set[int]
+) -> tuple[set[int], set[int]]:
     """Return the jobs that a cancellation leaves alone, and the nodes without a job that must wait for them.
 
     Args:
@@ -36,25 +39,41 @@ def spare(jobs: Sequence[Job], parents: Mapping[int, int], target: int, owing: s
     """
     spared, waiting = set[int](), set[int]()
     for job in jobs:
-        if (job.graph_flags & CLEANUP and job.number != target) or parents.get(job.number) in spared:
+        if (job.graph_flags & CLEANUP and job.number != target) or parents.get(
+            job.number
+        ) in spared:
             spared.add(job.number)
     for job in reversed(jobs):
         # A caller does not wait for the graph that it called.
-        if not job.terminal and not job.called and (job.number in spared or (job.is_jobless and job.number in waiting)):
+        if (
+            not job.terminal
+            and not job.called
+            and (job.number in spared or (job.is_jobless and job.number in waiting))
+        ):
             waiting.add(parents.get(job.number, 0))
     waiting &= {job.number for job in jobs if job.is_jobless}
     numbers = {job.number for job in jobs}
     for job in jobs:
         # Clean-up must not start while the items or steps of a node before it are still stopping.
         parent = parents.get(job.number)
-        is_awaited = parent in waiting if parent in numbers else job.flow is not None and job.flow.number in owing
+        is_awaited = (
+            parent in waiting
+            if parent in numbers
+            else job.flow is not None and job.flow.number in owing
+        )
         if is_awaited and job.is_jobless and job.pending > 1 and not job.called:
             waiting.add(job.number)
     return spared, waiting - spared
 
 
 def stop(
-    job: Job, reason: str, limit_ms: int, now_ms: int, caused_by: JobRef | None, *, timed_out: bool = False
+    job: Job,
+    reason: str,
+    limit_ms: int,
+    now_ms: int,
+    caused_by: JobRef | None,
+    *,
+    timed_out: bool = False,
 ) -> Change | None:
     """Make a node wait for clean-up. Once that has begun, the graph's outcome no longer changes.
 
@@ -63,8 +82,12 @@ def stop(
     """
     if job.is_stopping or job.graph_flags & CLEANING:
         return None
-    stopping = replace(job, cancel_requested=not timed_out, timed_out=timed_out, finish_message=reason)
-    after = replace(stopping, caused_by=caused_by, expires_at_ms=now_ms + limit_ms if limit_ms else 0)
+    stopping = replace(
+        job, cancel_requested=not timed_out, timed_out=timed_out, finish_message=reason
+    )
+    after = replace(
+        stopping, caused_by=caused_by, expires_at_ms=now_ms + limit_ms if limit_ms else 0
+    )
     return Change(job, after, events.Kind.CANCEL_REQUESTED)
 
 
@@ -77,8 +100,9 @@ def begin(job: Job, limit_ms: int, now_ms: int) -> Change:
 class Clock(NamedTuple):
     """The time limit of a graph's clean-up, which is paused while that clean-up only waits for slots (rule 9.11).
 
-    The total time of its pauses is limited too. Pausing adds all of the remaining pause time to the deadline, and
-    resuming takes back the unused part. The deadline therefore also ends a pause that lasts too long.
+    The total time of its pauses is limited too. Pausing adds all of the remaining pause time to the
+    deadline, and resuming takes back the unused part. The deadline therefore also ends a pause that
+    lasts too long.
 
     Attributes:
         left_ms: The time that clean-up has left if the clock is paused, or None if it is running.
@@ -92,7 +116,8 @@ class Clock(NamedTuple):
     def paused(self, longest_pause_ms: int, now_ms: int) -> Clock:
         """Return this running clock, paused now. Its deadline is postponed by all of the remaining pause time.
 
-        `longest_pause_ms` is the total pause time allowed. It applies only the first time that the clock is paused.
+        `longest_pause_ms` is the total pause time allowed. It applies only the first time that the
+        clock is paused.
         """
         pause_left_ms = longest_pause_ms if self.pause_left_ms is None else self.pause_left_ms
         left_ms = max(self.expires_at_ms - now_ms, 0)
@@ -114,30 +139,51 @@ def failures(owner: Job, steps: Sequence[Outcome]) -> list[Outcome]:
 def outcome(owner: Job, failed: Sequence[Outcome], first: Job | None) -> tuple[str, str | None]:
     """Return `$(flow.state)` and `$(flow.error)`. `failed` is the result of `failures`, and `first` is its first job."""
     if owner.is_stopping:
-        return "failed" if owner.timed_out else "cancelled", owner.finish_message or "the flow was cancelled"
-    return ("failed", step_rules.describe_failures("step", failed, first)) if failed else ("completed", None)
+        return (
+            "failed" if owner.timed_out else "cancelled",
+            owner.finish_message or "the flow was cancelled",
+        )
+    return (
+        ("failed", step_rules.describe_failures("step", failed, first))
+        if failed
+        else ("completed", None)
+    )
 
 
 def failed_cleanups(owner: Job, children: Sequence[Outcome]) -> list[Outcome]:
     """Return a node's clean-up steps that count as failed and, if it is stopping, the children whose clean-up failed."""
-    nested = [child for child in children if child.reason == FinishReason.CLEANUP_FAILED and not child.cleanup]
+    nested = [
+        child
+        for child in children
+        if child.reason == FinishReason.CLEANUP_FAILED and not child.cleanup
+    ]
     return step_rules.root_causes([child for child in children if child.cleanup]) + (
         nested if owner.is_stopping else []
     )
 
 
-def fail(job: Job, problems: Sequence[str | None], now_ms: int, cause: JobRef | None = None) -> Change:
+def fail(
+    job: Job, problems: Sequence[str | None], now_ms: int, cause: JobRef | None = None
+) -> Change:
     """Fail a graph whose clean-up failed. Each problem gets a share of the message."""
     message = truncate_message("; ".join(problem[:495] for problem in problems if problem))
     after = finish(
-        replace(job, finish_message=message, caused_by=cause), State.FAILED, FinishReason.CLEANUP_FAILED, now_ms
+        replace(job, finish_message=message, caused_by=cause),
+        State.FAILED,
+        FinishReason.CLEANUP_FAILED,
+        now_ms,
     )
     return Change(job, after, events.Kind.FAILED)
 
 
 def exceed_deadline(job: Job, now_ms: int) -> Change:
     """Fail a graph that has passed its deadline and has no clean-up left."""
-    after = finish(replace(job, finish_message=DEADLINE_EXCEEDED), State.FAILED, FinishReason.DEADLINE_EXCEEDED, now_ms)
+    after = finish(
+        replace(job, finish_message=DEADLINE_EXCEEDED),
+        State.FAILED,
+        FinishReason.DEADLINE_EXCEEDED,
+        now_ms,
+    )
     return Change(job, after, events.Kind.FAILED)
 
 
@@ -145,4 +191,6 @@ def finish_stopped(job: Job, now_ms: int) -> Change:
     """Finish a stopping node whose clean-up has succeeded."""
     if job.timed_out:
         return exceed_deadline(job, now_ms)
-    return Change(job, finish(job, State.CANCELLED, cancel_reason(job), now_ms), events.Kind.CANCELLED)
+    return Change(
+        job, finish(job, State.CANCELLED, cancel_reason(job), now_ms), events.Kind.CANCELLED
+    )

@@ -36,7 +36,9 @@ class _Refused(Exception):
 class Composer:
     """Loads each template once, and checks it against a caller's queue patterns and the limits."""
 
-    def __init__(self, find: Callable[[str], TemplateSpec | None], allowed: list[str] | None, bounds: Limits) -> None:
+    def __init__(
+        self, find: Callable[[str], TemplateSpec | None], allowed: list[str] | None, bounds: Limits
+    ) -> None:
         self._find, self._allowed, self._bounds = find, allowed, bounds
         self._checked: dict[str, tuple[TemplateSpec, _Extent]] = {}
 
@@ -47,7 +49,8 @@ class Composer:
 
         Args:
             prefix: The field that contains the nodes.
-            storing: The name of the template that these nodes define. Its runs record their own callers.
+            storing: The name of the template that these nodes define. Its runs record their own
+                callers.
         """
         if not any(node.step and node.step.template for node in nodes):
             return nodes
@@ -61,14 +64,24 @@ class Composer:
                 _refuse_if(flow.check_growth(count, level + extent.levels, self._bounds))
             except _Refused as error:
                 field, rejection = f"{flow.path(nodes, index, prefix)}.template", error.rejection
-                return replace(rejection, message=f"{field}: in step {node.key!r}, {rejection.message}", field=field)
+                return replace(
+                    rejection,
+                    message=f"{field}: in step {node.key!r}, {rejection.message}",
+                    field=field,
+                )
             if not storing:
                 prepared[index] = replace(
-                    node, step=replace(node.step, template=replace(call, allowed=self._allowed, zone=zone))
+                    node,
+                    step=replace(
+                        node.step, template=replace(call, allowed=self._allowed, zone=zone)
+                    ),
                 )
             owner = index if node.parent < 0 else node.parent
             prepared[owner] = _in_queue(prepared[owner], spec.nodes[0].job.queue)
-        return [node if node.job.queue else _in_queue(node, prepared[node.parent].job.queue) for node in prepared]
+        return [
+            node if node.job.queue else _in_queue(node, prepared[node.parent].job.queue)
+            for node in prepared
+        ]
 
     def load(self, node: NewNode) -> TemplateSpec | Rejection:
         """Return the template that a node runs."""
@@ -83,7 +96,11 @@ class Composer:
         name = node.step.template.name
         if name in callers:
             cycle = " -> ".join((*callers[callers.index(name) :], name))
-            raise _Refused(Rejection("TEMPLATE_INVALID", f"the template runs itself ({cycle}); use a loop instead"))
+            raise _Refused(
+                Rejection(
+                    "TEMPLATE_INVALID", f"the template runs itself ({cycle}); use a loop instead"
+                )
+            )
         if name not in self._checked:
             _refuse_if(flow.check_growth(0, len(callers), self._bounds))
             self._checked[name] = self._measure(name, (*callers, name))
@@ -97,15 +114,15 @@ class Composer:
             raise _Refused(rejections.template_not_found(name))
         _refuse_if(queue_scope.check_queues(spec.queues, self._allowed))
         if (size := len(msgspec.msgpack.encode(spec))) > MAX_BYTES:
-            message = (
-                f"template {name!r} has {size} bytes, but the limit inside another flow is {MAX_BYTES}; reduce its data"
-            )
+            message = f"template {name!r} has {size} bytes, but the limit inside another flow is {MAX_BYTES}; reduce its data"
             raise _Refused(Rejection("TEMPLATE_INVALID", message))
         # The node that runs a graph takes the place of its root.
         is_graph = spec.nodes[0].step is not None
         count, deepest = len(spec.nodes) - is_graph, 0
         for node, level in zip(spec.nodes, flow.levels(spec.nodes, -is_graph), strict=True):
-            below = self._visit(node, callers)[1] if node.step and node.step.template else _Extent(0, 0)
+            below = (
+                self._visit(node, callers)[1] if node.step and node.step.template else _Extent(0, 0)
+            )
             count, deepest = count + below.nodes, max(deepest, level + below.levels)
             _refuse_if(flow.check_growth(count, deepest, self._bounds))
         return spec, _Extent(count, deepest)
@@ -113,7 +130,9 @@ class Composer:
 
 def _check_names(name: str, spec: TemplateSpec, document: bytes) -> None:
     """Reject unknown and missing parameters. Their values may not be known until the step starts."""
-    given = msgspec.json.decode(references.to_source(document) or b"{}", type=dict[str, msgspec.Raw])
+    given = msgspec.json.decode(
+        references.to_source(document) or b"{}", type=dict[str, msgspec.Raw]
+    )
     _refuse_if(parameters.check_names(spec.parameters, given, f"template {name!r}"))
 
 

@@ -1,7 +1,7 @@
 """Rules for trees of jobs: size limits, merging, and how a finished child affects its parent (rules 5.1 to 5.7).
 
-A parent always has a lower job number than its children, including children that are merged in later. Sorting by number
-therefore visits any flow from the top down.
+A parent always has a lower job number than its children, including children that are merged in
+later. Sorting by number therefore visits any flow from the top down.
 """
 
 from __future__ import annotations
@@ -16,7 +16,14 @@ from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import job, lifecycle
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.flows import Child, ChildPage, FlowTree, GetFlow, MergeFlow, NewNode
+from anvilmq_broker.domain.messages.flows import (
+    Child,
+    ChildPage,
+    FlowTree,
+    GetFlow,
+    MergeFlow,
+    NewNode,
+)
 from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
 from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.queues import limits, queue_scope
@@ -76,11 +83,18 @@ def positions(nodes: Sequence[NewNode], flow: JobRef, above: int = 0) -> list[jo
     for node in nodes:
         if node.parent >= 0:
             children[node.parent] += 1
-    return [job.FlowPosition(flow, level, count) for level, count in zip(levels(nodes, above), children, strict=True)]
+    return [
+        job.FlowPosition(flow, level, count)
+        for level, count in zip(levels(nodes, above), children, strict=True)
+    ]
 
 
 def check_size(
-    nodes: Sequence[NewNode], bounds: limits.Limits, above: int = 0, existing: int = 0, deepest: int = 0
+    nodes: Sequence[NewNode],
+    bounds: limits.Limits,
+    above: int = 0,
+    existing: int = 0,
+    deepest: int = 0,
 ) -> Rejection | None:
     """Return a rejection if adding the nodes would make the flow too large or too deep (rule 5.6).
 
@@ -118,12 +132,17 @@ def path(nodes: Sequence[NewNode], index: int, prefix: str = "root") -> str:
     return top + "".join(reversed(steps))
 
 
-def with_node_path(rejection: Rejection, nodes: Sequence[NewNode], index: int, prefix: str = "root") -> Rejection:
+def with_node_path(
+    rejection: Rejection, nodes: Sequence[NewNode], index: int, prefix: str = "root"
+) -> Rejection:
     """Prefix a rejection's field with the path of the node that caused it."""
     if not rejection.field:
         return rejection
     is_graph_root = nodes[index].step is not None and nodes[index].parent < 0
-    return replace(rejection, field=f"{path(nodes, index, prefix)}{'' if is_graph_root else '.job'}.{rejection.field}")
+    return replace(
+        rejection,
+        field=f"{path(nodes, index, prefix)}{'' if is_graph_root else '.job'}.{rejection.field}",
+    )
 
 
 def _sibling_index(nodes: Sequence[NewNode], index: int) -> int:
@@ -140,7 +159,8 @@ def replay(
         existing: For each node, the job that already has its key, if any.
 
     Returns:
-        The existing jobs if the merge is a repeat, None if it is new, or a rejection if only some children exist.
+        The existing jobs if the merge is a repeat, None if it is new, or a rejection if only some
+        children exist.
     """
     roots = [index for index, node in enumerate(nodes) if node.parent < 0]
     present = [index for index in roots if existing[index] is not None]
@@ -158,14 +178,24 @@ def replay(
 def check_target(target: job.Job, command: MergeFlow) -> Rejection | None:
     """Return a rejection if this command cannot add children to the target job."""
     if command.lease is not None:
-        return None if target.token == command.lease.token else rejections.lease_lost(command.lease, target)
+        return (
+            None
+            if target.token == command.lease.token
+            else rejections.lease_lost(command.lease, target)
+        )
     if target.terminal:
         return rejections.flow_target_terminal(target)
     if target.is_held:
-        return rejections.job_state(target, "steps that have a job and are no longer waiting for other steps")
+        return rejections.job_state(
+            target, "steps that have a job and are no longer waiting for other steps"
+        )
     if target.successor:
         return rejections.job_state(target, "jobs that are not waiting for a deduplication ID")
-    return rejections.flow_target_active(target) if target.state is State.ACTIVE and command.job is None else None
+    return (
+        rejections.flow_target_active(target)
+        if target.state is State.ACTIVE and command.job is None
+        else None
+    )
 
 
 def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.Context) -> Step:
@@ -176,7 +206,9 @@ def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.
     # A requested cancellation takes precedence over the child's failure policy.
     apply_policy = failed and not parent.cancel_requested
     if apply_policy and edge.policy == ChildFailure.FAIL_PARENT:
-        change = lifecycle.fail_by_child(parent, child.ref, _failure_message(child, edge.key), context)
+        change = lifecycle.fail_by_child(
+            parent, child.ref, _failure_message(child, edge.key), context
+        )
         return Step(ALL, change.job, change)
     if apply_policy and edge.policy == ChildFailure.CONTINUE_PARENT:
         return dropped(parent, parent.pending - parent.is_held, context)
@@ -224,7 +256,9 @@ def build_tree(
     def select(number: int, depth: int) -> None:
         selected.append(number)
         for child, queue in children.get(number, ())[: query.max_children] if depth > 1 else ():
-            if len(selected) < MAX_TREE_NODES + (top in steps) and queue_scope.allowed(queue, query.allowed):
+            if len(selected) < MAX_TREE_NODES + (top in steps) and queue_scope.allowed(
+                queue, query.allowed
+            ):
                 select(child, depth - 1)
 
     select(top, query.depth)
@@ -232,7 +266,9 @@ def build_tree(
     for record in reversed(load(selected)):
         below = children.get(record.number, ())
         subtrees = [trees[child] for child, _ in below if child in trees]
-        trees[record.number] = FlowTree(record, subtrees, len(subtrees) < len(below), steps.get(record.number))
+        trees[record.number] = FlowTree(
+            record, subtrees, len(subtrees) < len(below), steps.get(record.number)
+        )
     return trees[top]
 
 
@@ -251,7 +287,5 @@ def fill_page(children: Iterable[Child], limit: int) -> ChildPage:
 def _failure_message(child: job.Job, key: str) -> str:
     outcome = "was cancelled" if child.state is State.CANCELLED else "failed"
     detail = f": {child.finish_message}" if child.finish_message else ""
-    message = (
-        f"child {key!r} ({child.queue}, {child.name}, {ids.encode(child.created_ms, child.number)}) {outcome}{detail}"
-    )
+    message = f"child {key!r} ({child.queue}, {child.name}, {ids.encode(child.created_ms, child.number)}) {outcome}{detail}"
     return job.truncate_message(message)

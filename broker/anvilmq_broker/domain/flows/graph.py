@@ -1,6 +1,7 @@
 """Validates and compiles graphs (rule 9.1).
 
-A graph is a flow whose nodes all have a `step`. The first node is its root, and the others are the root's children.
+A graph is a flow whose nodes all have a `step`. The first node is its root, and the others are the
+root's children.
 """
 
 from __future__ import annotations
@@ -35,7 +36,9 @@ class _Invalid(Exception):
     """A step is invalid. The arguments are the field, relative to the step, and the problem."""
 
 
-def check(nodes: Sequence[NewNode], placeholders: Collection[str] | None, prefix: str) -> Rejection | None:
+def check(
+    nodes: Sequence[NewNode], placeholders: Collection[str] | None, prefix: str
+) -> Rejection | None:
     """Return an INVALID_FIELD rejection if the graph is invalid.
 
     Args:
@@ -51,21 +54,32 @@ def check(nodes: Sequence[NewNode], placeholders: Collection[str] | None, prefix
     edges = reference_count = 0
     first_cleanup = len(nodes) - 1 - step_of(nodes[0]).cleanup_steps
     for index, node in enumerate(nodes[1:]):
-        field = f"{root}.steps[{index}]" if index < first_cleanup else f"{root}.finally_steps[{index - first_cleanup}]"
+        field = (
+            f"{root}.steps[{index}]"
+            if index < first_cleanup
+            else f"{root}.finally_steps[{index - first_cleanup}]"
+        )
         try:
             _check_name(node.key, dependencies)
             used = _check_references(node, outline, placeholders, MAX_REFERENCES - reference_count)
-            dependencies[node.key], fields[node.key] = _check_dependencies(node, outline, used), field
+            dependencies[node.key], fields[node.key] = (
+                _check_dependencies(node, outline, used),
+                field,
+            )
             _check_options(node)
         except _Invalid as error:
             name = (
-                "template.parameters_json" if step_of(node).template and error.args[0] == "job.data" else error.args[0]
+                "template.parameters_json"
+                if step_of(node).template and error.args[0] == "job.data"
+                else error.args[0]
             )
             return _rejection(f"{field}.{name}", f"in step {node.key[:64]!r}, {error.args[1]}")
         edges, reference_count = edges + len(dependencies[node.key]), reference_count + len(used)
         if edges > MAX_EDGES:
             remedy = "let steps depend on one step that depends on the others"
-            return _rejection(f"{root}.steps", f"must have at most {MAX_EDGES} dependencies in total; {remedy}")
+            return _rejection(
+                f"{root}.steps", f"must have at most {MAX_EDGES} dependencies in total; {remedy}"
+            )
     try:
         _check_references(nodes[0], outline, placeholders, MAX_REFERENCES - reference_count)
     except _Invalid as error:
@@ -74,7 +88,11 @@ def check(nodes: Sequence[NewNode], placeholders: Collection[str] | None, prefix
         graphlib.TopologicalSorter(dependencies).prepare()
     except graphlib.CycleError as error:
         cycle: list[str] = error.args[1][::-1]
-        shown = cycle if len(cycle) <= _MAX_CYCLE_NAMES else [*cycle[: _MAX_CYCLE_NAMES - 2], "…", cycle[-1]]
+        shown = (
+            cycle
+            if len(cycle) <= _MAX_CYCLE_NAMES
+            else [*cycle[: _MAX_CYCLE_NAMES - 2], "…", cycle[-1]]
+        )
         problem = f"the dependencies form a cycle ({' -> '.join(shown)}); remove one of them"
         return _rejection(f"{fields[cycle[0]]}.depends_on", problem)
     return None
@@ -86,9 +104,13 @@ def _rejection(field: str, problem: str) -> Rejection:
 
 def _check_name(name: str, earlier: Collection[str]) -> None:
     if not _NAME.fullmatch(name):
-        raise _Invalid("name", "the name must be 1 to 63 letters, digits, underscores or hyphens, without dots")
+        raise _Invalid(
+            "name", "the name must be 1 to 63 letters, digits, underscores or hyphens, without dots"
+        )
     if name in earlier:
-        raise _Invalid("name", "the name is already used by an earlier step; step names must be unique")
+        raise _Invalid(
+            "name", "the name is already used by an earlier step; step names must be unique"
+        )
 
 
 def _check_references(
@@ -102,10 +124,14 @@ def _check_references(
             for name in substitution.json_names(document):
                 if (reference := grammar.parse(name)) is None:
                     _check_placeholder(name, placeholders)
-                elif obstacle := outline.obstacle(reference, has_item=has_item, is_cleanup=step.cleanup):
+                elif obstacle := outline.obstacle(
+                    reference, has_item=has_item, is_cleanup=step.cleanup
+                ):
                     raise _Invalid(field, _explain(obstacle, reference, outline))
                 elif len(used) == limit:
-                    raise _Invalid(field, f"the graph exceeds the limit of {MAX_REFERENCES} references")
+                    raise _Invalid(
+                        field, f"the graph exceeds the limit of {MAX_REFERENCES} references"
+                    )
                 else:
                     used.append(reference)
         except substitution.InvalidJson as error:
@@ -137,7 +163,9 @@ def _check_placeholder(name: str, placeholders: Collection[str] | None) -> None:
         except SubstitutionError as error:
             raise SubstitutionError(f"{error}. A step can also use {grammar.FORMS}") from None
     elif name in grammar.RUN_NAMES or name.startswith("params."):
-        raise SubstitutionError(f"{f'$({name[:200]})'!r} is available only in a template; store the flow as one")
+        raise SubstitutionError(
+            f"{f'$({name[:200]})'!r} is available only in a template; store the flow as one"
+        )
     else:
         remedy = f"use {grammar.FORMS}, or '$$(' for a literal '$('"
         raise SubstitutionError(f"unknown placeholder {f'$({name[:200]})'!r}; {remedy}")
@@ -148,47 +176,76 @@ def _check_dependencies(node: NewNode, outline: Outline, used: list[Reference]) 
     for name in step.depends_on:
         if obstacle := outline.dependency_obstacle(name, is_cleanup=step.cleanup):
             raise _Invalid("depends_on", _explain(obstacle, Reference(name, ()), outline))
-    dependencies = list(dict.fromkeys([*step.depends_on, *(reference.step for reference in used if reference.step)]))
-    if step.run_if is RunIf.FAILED and step.cleanup and not any(name in outline.cleanups for name in dependencies):
+    dependencies = list(
+        dict.fromkeys([*step.depends_on, *(reference.step for reference in used if reference.step)])
+    )
+    if (
+        step.run_if is RunIf.FAILED
+        and step.cleanup
+        and not any(name in outline.cleanups for name in dependencies)
+    ):
         remedy = "compare '$(flow.state)' with 'failed' in a condition instead"
-        raise _Invalid("run_if", f"only other steps under 'finally' are considered, so it would never run; {remedy}")
+        raise _Invalid(
+            "run_if",
+            f"only other steps under 'finally' are considered, so it would never run; {remedy}",
+        )
     if step.run_if is RunIf.FAILED and not dependencies:
-        raise _Invalid("run_if", "no dependency can fail, so the step would never run; add the steps to watch")
+        raise _Invalid(
+            "run_if", "no dependency can fail, so the step would never run; add the steps to watch"
+        )
     return dependencies
 
 
 def _unknown_step(name: str, names: Collection[str]) -> str:
     similar = difflib.get_close_matches(name[:64], [known[:64] for known in names], 1)
-    return f"there is no step named {name[:64]!r}" + (f"; did you mean {similar[0]!r}?" if similar else "")
+    return f"there is no step named {name[:64]!r}" + (
+        f"; did you mean {similar[0]!r}?" if similar else ""
+    )
 
 
 def _check_options(node: NewNode) -> None:
     step = step_of(node)
     for field, text in references.string_fields(node.job):
         if grammar.is_mentioned(text):
-            raise _Invalid(f"job.{field}", "results and items cannot be used here; pass the value in the job's data")
+            raise _Invalid(
+                f"job.{field}",
+                "results and items cannot be used here; pass the value in the job's data",
+            )
     for path, comparison in step.when.comparisons.items() if step.when else ():
         _check_comparison(comparison, path)
     if step.kind is StepKind.FOR_EACH:
-        if not step.for_each.lstrip().startswith(b"[") and not substitution.is_placeholder(step.for_each):
-            raise _Invalid("for_each_json", "the value must be an array, or a placeholder that refers to one")
+        if not step.for_each.lstrip().startswith(b"[") and not substitution.is_placeholder(
+            step.for_each
+        ):
+            raise _Invalid(
+                "for_each_json", "the value must be an array, or a placeholder that refers to one"
+            )
         for field, value in (("idempotency_key", node.job.key), ("custom_id", node.job.custom_id)):
             if value:
-                raise _Invalid(f"job.{field}", "all items would have the same value, which must be unique; remove it")
+                raise _Invalid(
+                    f"job.{field}",
+                    "all items would have the same value, which must be unique; remove it",
+                )
 
 
 def _check_comparison(when: Condition, path: str) -> None:
     field = f"{path}.not_in_json" if when.negated else f"{path}.in_json"
     if len(when.options) > MAX_OPTIONS:
-        raise _Invalid(field, f"the list must have at most {MAX_OPTIONS} values, got {len(when.options)}")
+        raise _Invalid(
+            field, f"the list must have at most {MAX_OPTIONS} values, got {len(when.options)}"
+        )
     for option in when.options:
         try:
             msgspec.json.decode(option, type=str | int | float | bool | None)
         except (msgspec.DecodeError, RecursionError):
-            raise _Invalid(field, "each value must be a string, a number, a boolean or null") from None
+            raise _Invalid(
+                field, "each value must be a string, a number, a boolean or null"
+            ) from None
     for name, document in () if when.options else when.documents.items():
         if references.as_number(document) is None and not substitution.is_placeholder(document):
-            raise _Invalid(f"{path}.{name}", "the value must be a number, or a placeholder that refers to one")
+            raise _Invalid(
+                f"{path}.{name}", "the value must be a number, or a placeholder that refers to one"
+            )
 
 
 def step_of(node: NewNode) -> Step:
@@ -218,7 +275,10 @@ def with_documents(node: NewNode, changed: dict[str, bytes]) -> NewNode:
         node,
         job=replace(node.job, data=changed.get("job.data", node.job.data)),
         step=replace(
-            step, when=when, for_each=changed.get("for_each_json", b""), result=changed.get("result_json", b"")
+            step,
+            when=when,
+            for_each=changed.get("for_each_json", b""),
+            result=changed.get("result_json", b""),
         ),
     )
 
@@ -230,12 +290,15 @@ def _with_documents(when: Condition, path: str, changed: dict[str, bytes]) -> Co
         above=changed.get(f"{path}.greater_than_json", b""),
         below=changed.get(f"{path}.less_than_json", b""),
         parts=tuple(
-            _with_documents(part, f"{path}.{when.list_name}[{index}]", changed) for index, part in enumerate(when.parts)
+            _with_documents(part, f"{path}.{when.list_name}[{index}]", changed)
+            for index, part in enumerate(when.parts)
         ),
     )
 
 
-def compile_step(node: NewNode, values: substitution.Values, budget: substitution.Budget | None = None) -> NewNode:
+def compile_step(
+    node: NewNode, values: substitution.Values, budget: substitution.Budget | None = None
+) -> NewNode:
     """Substitute the placeholders of a valid step, mark its references and add the dependencies that they imply.
 
     Raises:
@@ -244,18 +307,36 @@ def compile_step(node: NewNode, values: substitution.Values, budget: substitutio
     """
     compiled, found = dict[str, bytes](), list[Reference]()
     for field, document in documents(node):
-        used = {name: reference for name in substitution.json_names(document) if (reference := grammar.parse(name))}
+        used = {
+            name: reference
+            for name in substitution.json_names(document)
+            if (reference := grammar.parse(name))
+        }
         # A graph's result refers to its own steps, which are not its dependencies.
-        found += (reference for reference in used.values() if reference.part != "item" and field != "result_json")
+        found += (
+            reference
+            for reference in used.values()
+            if reference.part != "item" and field != "result_json"
+        )
         deferred = dict.fromkeys(used, substitution.DEFERRED)
         compiled[field] = substitution.render_json(document, {**values, **deferred}, budget)
     step = step_of(node)
-    is_required = {reference: reference.part == "result" and not reference.optional for reference in found}
+    is_required = {
+        reference: reference.part == "result" and not reference.optional for reference in found
+    }
     step = replace(
         step,
-        uses=tuple(dict.fromkeys(reference.source for reference in found if is_required[reference])),
-        reads=tuple(dict.fromkeys(reference.source for reference in found if not is_required[reference])),
-        depends_on=tuple(dict.fromkeys([*step.depends_on, *(reference.step for reference in found if reference.step)])),
+        uses=tuple(
+            dict.fromkeys(reference.source for reference in found if is_required[reference])
+        ),
+        reads=tuple(
+            dict.fromkeys(reference.source for reference in found if not is_required[reference])
+        ),
+        depends_on=tuple(
+            dict.fromkeys(
+                [*step.depends_on, *(reference.step for reference in found if reference.step)]
+            )
+        ),
     )
     return with_documents(replace(node, step=step), compiled)
 
@@ -264,13 +345,19 @@ def to_source(node: NewNode) -> NewNode:
     """Return a compiled node with readable references."""
     if node.step is None:
         return node
-    return with_documents(node, {field: references.to_source(document) for field, document in documents(node)})
+    return with_documents(
+        node, {field: references.to_source(document) for field, document in documents(node)}
+    )
 
 
 def info(node: NewNode) -> StepInfo:
     """Summarize a compiled step."""
     step, job = step_of(node), node.job
-    gate = (job.delay_ms, job.expires_after_ms, job.lifo) if step.kind is StepKind.JOB else (0, 0, False)
+    gate = (
+        (job.delay_ms, job.expires_after_ms, job.lifo)
+        if step.kind is StepKind.JOB
+        else (0, 0, False)
+    )
     conditional = step.when is not None
     return StepInfo(
         step.kind, job.queue, step.depends_on, step.run_if, step.optional, conditional, step.parallelism,

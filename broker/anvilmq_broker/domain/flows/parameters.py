@@ -58,7 +58,8 @@ def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejecti
         path = f"{field}[{index}]"
         if not _NAME.fullmatch(parameter.name):
             return _invalid_declaration(
-                f"{path}.name", "must be 1 to 63 letters, digits or underscores, and not start with a digit"
+                f"{path}.name",
+                "must be 1 to 63 letters, digits or underscores, and not start with a digit",
             )
         if parameter.name in seen:
             return _invalid_declaration(f"{path}.name", f"'{parameter.name}' is declared twice")
@@ -69,9 +70,15 @@ def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejecti
             if nesting.is_too_deep(text):
                 return _invalid_declaration(value_path, nesting.TOO_DEEP)
             if not _has_type(parameter, _decode(text)):
-                return _invalid_declaration(value_path, f"must be {_type(parameter).name}, encoded as JSON")
-        if parameter.default_json is not None and not _is_allowed(parameter, _decode(parameter.default_json)):
-            return _invalid_declaration(f"{path}.default_json", f"must be one of {_allowed_values(parameter)}")
+                return _invalid_declaration(
+                    value_path, f"must be {_type(parameter).name}, encoded as JSON"
+                )
+        if parameter.default_json is not None and not _is_allowed(
+            parameter, _decode(parameter.default_json)
+        ):
+            return _invalid_declaration(
+                f"{path}.default_json", f"must be one of {_allowed_values(parameter)}"
+            )
     return None
 
 
@@ -82,7 +89,11 @@ def without_nulls(parameters: Sequence[Parameter], given_json: bytes) -> bytes:
     except (msgspec.DecodeError, RecursionError):
         return given_json
     optional = {parameter.name for parameter in parameters if parameter.default_json is not None}
-    kept = {name: value for name, value in given.items() if name not in optional or bytes(value) != b"null"}
+    kept = {
+        name: value
+        for name, value in given.items()
+        if name not in optional or bytes(value) != b"null"
+    }
     return msgspec.json.encode(kept)
 
 
@@ -97,7 +108,8 @@ def bind(
 ) -> dict[str, Any] | Rejection:
     """Return the value of each parameter with defaults applied, or a PARAMETER_INVALID rejection.
 
-    `given_json` must be a JSON object or an empty string. Types are strict, so 3.0 is not an integer.
+    `given_json` must be a JSON object or an empty string. Types are strict, so 3.0 is not an
+    integer.
     """
     given = _decode(given_json or "{}")
     if not isinstance(given, dict):
@@ -106,36 +118,65 @@ def bind(
         return rejection
     bound: dict[str, Any] = {}
     for parameter in parameters:
-        # Check defaults again, because one that decoded when it was stored can hit the recursion limit here.
-        value = given[parameter.name] if parameter.name in given else _decode(parameter.default_json or "")
+        # Check defaults again, because one that decoded when it was stored can hit the recursion
+        # limit here.
+        value = (
+            given[parameter.name]
+            if parameter.name in given
+            else _decode(parameter.default_json or "")
+        )
         if not _has_type(parameter, value):
             is_too_large = parameter.type == _INTEGER and type(value) is int
-            remedy = f", which must be between -{MAX_INTEGER} and {MAX_INTEGER}" if is_too_large else ""
+            remedy = (
+                f", which must be between -{MAX_INTEGER} and {MAX_INTEGER}" if is_too_large else ""
+            )
             expected = _type(parameter).name
-            return _invalid_value(field, parameter.name, f"must be {expected}{remedy}", expected=expected)
+            return _invalid_value(
+                field, parameter.name, f"must be {expected}{remedy}", expected=expected
+            )
         if not _is_allowed(parameter, value):
-            return _invalid_value(field, parameter.name, f"must be one of {_allowed_values(parameter)}")
+            return _invalid_value(
+                field, parameter.name, f"must be one of {_allowed_values(parameter)}"
+            )
         bound[parameter.name] = value
     return bound
 
 
 def defaults_used(parameters: Sequence[Parameter], given_json: str) -> str:
     """Return the defaults that apply to values that `bind` has accepted, as a JSON object."""
-    defaults = {one.name: msgspec.Raw(one.default_json) for one in parameters if one.default_json is not None}
-    given = msgspec.json.decode(given_json, type=dict[str, msgspec.Raw]) if defaults and given_json else {}
-    return msgspec.json.encode({name: value for name, value in defaults.items() if name not in given}).decode()
+    defaults = {
+        one.name: msgspec.Raw(one.default_json)
+        for one in parameters
+        if one.default_json is not None
+    }
+    given = (
+        msgspec.json.decode(given_json, type=dict[str, msgspec.Raw])
+        if defaults and given_json
+        else {}
+    )
+    return msgspec.json.encode(
+        {name: value for name, value in defaults.items() if name not in given}
+    ).decode()
 
 
-def check_names(parameters: Sequence[Parameter], given: Collection[str], field: str) -> Rejection | None:
+def check_names(
+    parameters: Sequence[Parameter], given: Collection[str], field: str
+) -> Rejection | None:
     """Return a PARAMETER_INVALID rejection for an unknown parameter, or for a required one that is not given."""
     declared = {parameter.name: parameter for parameter in parameters}
     for name in (name for name in given if name not in declared):
         similar = difflib.get_close_matches(name, declared, 1)
-        hint = f"did you mean '{similar[0]}'?" if similar else f"declared parameters: {', '.join(declared) or 'none'}"
+        hint = (
+            f"did you mean '{similar[0]}'?"
+            if similar
+            else f"declared parameters: {', '.join(declared) or 'none'}"
+        )
         return _invalid_value(field, name, f"is not a parameter of this template; {hint}")
     for parameter in parameters:
         if parameter.name not in given and parameter.default_json is None:
-            return _invalid_value(field, parameter.name, f"is required and must be {_type(parameter).name}")
+            return _invalid_value(
+                field, parameter.name, f"is required and must be {_type(parameter).name}"
+            )
     return None
 
 
@@ -152,16 +193,25 @@ def expects_string(rejection: Rejection) -> bool:
 def excludes(parameter: Parameter, options: Sequence[str]) -> str:
     """Describe a parameter's values if none of them equals any of these JSON scalars, or else return ""."""
     values = [
-        int(value) if isinstance(value, float) and value.is_integer() else value for value in map(_decode, options)
+        int(value) if isinstance(value, float) and value.is_integer() else value
+        for value in map(_decode, options)
     ]
     if not (typed := [value for value in values if _has_type(parameter, value)]):
         return _type(parameter).name
-    return "" if any(_is_allowed(parameter, value) for value in typed) else f"one of {', '.join(parameter.enum_json)}"
+    return (
+        ""
+        if any(_is_allowed(parameter, value) for value in typed)
+        else f"one of {', '.join(parameter.enum_json)}"
+    )
 
 
 def _declared_values(parameter: Parameter, path: str) -> list[tuple[str, str]]:
     texts = [(f"{path}.enum_json[{n}]", text) for n, text in enumerate(parameter.enum_json)]
-    return texts if parameter.default_json is None else [*texts, (f"{path}.default_json", parameter.default_json)]
+    return (
+        texts
+        if parameter.default_json is None
+        else [*texts, (f"{path}.default_json", parameter.default_json)]
+    )
 
 
 def _type(parameter: Parameter) -> ParameterType:

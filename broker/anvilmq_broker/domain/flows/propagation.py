@@ -21,7 +21,8 @@ class JobGraph:
         jobs: The current state of each job, by number.
         changes: The transitions so far, in order. A job can have several.
         pending: Pending counts that have changed since their job's last transition.
-        held: Whether the parent now waits for the child, for each (parent, child) edge that changed.
+        held: Whether the parent now waits for the child, for each (parent, child) edge that
+            changed.
         released: Parents that no longer wait for any child.
     """
 
@@ -62,7 +63,9 @@ class JobGraph:
 
     def _parents(self, child: Job, *, held: bool) -> Iterator[tuple[Job, flow.Edge]]:
         for parent, edge in self._edges.get(child.number, {}).items():
-            is_held = parent not in self.released and self.held.get((parent, child.number), edge.held)
+            is_held = parent not in self.released and self.held.get(
+                (parent, child.number), edge.held
+            )
             if is_held == held:
                 yield self.jobs[parent], edge
 

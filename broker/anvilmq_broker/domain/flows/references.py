@@ -1,7 +1,7 @@
 """Resolves references to results and items, such as `$(steps.list.result.files)` and `$(item)` (rule 9.5).
 
-References are found once, in the source of a step. Compiling encloses each one in a byte that valid JSON cannot
-contain, so no parameter, result or item can ever be mistaken for a reference.
+References are found once, in the source of a step. Compiling encloses each one in a byte that valid
+JSON cannot contain, so no parameter, result or item can ever be mistaken for a reference.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ from anvilmq_common.references import Reference, SubstitutionError, parse, quote
 JSON_TYPES: Final = ("", "application/json")
 INCOMPLETE: Final = "application/json; omitted="
 """Starts the stored content type of a result that lacks some fields. A JSON object follows, with a reason for each path."""
-_FIELDS_REMEDY: Final = ", because it is a string; to return fields from a pod, set resultFrom: Fields"
+_FIELDS_REMEDY: Final = (
+    ", because it is a string; to return fields from a pod, set resultFrom: Fields"
+)
 _Members = dict[str, msgspec.Raw] | list[msgspec.Raw]
 _decode_members: Final = msgspec.json.Decoder(_Members).decode
 
@@ -45,7 +47,9 @@ def string_fields(job: NewJob) -> list[tuple[str, str]]:
 
 def found_in(*documents: bytes) -> list[Reference]:
     """Return the references in compiled documents."""
-    tokens = dict.fromkeys(token for document in documents for token in document.split(DEFERRED_MARK)[1::2])
+    tokens = dict.fromkeys(
+        token for document in documents for token in document.split(DEFERRED_MARK)[1::2]
+    )
     return [reference for token in tokens if (reference := parse(_name_in(token)))]
 
 
@@ -70,7 +74,10 @@ def in_payload(job: NewJob) -> bool:
 def to_source(document: bytes) -> bytes:
     """Return a compiled document as valid JSON in which people can read the references."""
     pieces = document.split(DEFERRED_MARK)
-    pieces[1::2] = [b'"$(%s)"' % name[1:-1] if name.startswith(b'"') else b"$(%s)" % name for name in pieces[1::2]]
+    pieces[1::2] = [
+        b'"$(%s)"' % name[1:-1] if name.startswith(b'"') else b"$(%s)" % name
+        for name in pieces[1::2]
+    ]
     return b"".join(pieces)
 
 
@@ -121,7 +128,11 @@ class Source:
             members = self._members_at(path[:depth], value)
             if isinstance(members, dict) and field in members:
                 value = members[field]
-            elif isinstance(members, list) and substitution.INDEX.fullmatch(field) and int(field) < len(members):
+            elif (
+                isinstance(members, list)
+                and substitution.INDEX.fullmatch(field)
+                and int(field) < len(members)
+            ):
                 value = members[int(field)]
             else:
                 remedy = _FIELDS_REMEDY if self._data.startswith(b'"') else ""
@@ -156,7 +167,8 @@ def resolve(document: bytes, sources: Mapping[str, Source], max_bytes: int) -> b
         sources: The values by `Reference.source`.
 
     Raises:
-        SubstitutionError: A reference has no usable value, or the document would be larger than `max_bytes`.
+        SubstitutionError: A reference has no usable value, or the document would be larger than
+            `max_bytes`.
     """
     pieces = document.split(DEFERRED_MARK)
     size, values = sum(map(len, pieces[::2])), dict[bytes, bytes]()
@@ -167,7 +179,9 @@ def resolve(document: bytes, sources: Mapping[str, Source], max_bytes: int) -> b
         values[token] = value if is_whole else _as_text(name, value)
         size += count * len(values[token])
         if size > max_bytes:
-            raise SubstitutionError(f"{quote(name)} makes the value larger than the limit of {max_bytes} bytes")
+            raise SubstitutionError(
+                f"{quote(name)} makes the value larger than the limit of {max_bytes} bytes"
+            )
     pieces[1::2] = map(values.__getitem__, pieces[1::2])
     return b"".join(pieces)
 
@@ -201,6 +215,8 @@ def _value(name: str, sources: Mapping[str, Source]) -> bytes:
 def _as_text(name: str, value: bytes) -> bytes:
     if value.startswith((b"{", b"[")):
         raise SubstitutionError(
-            substitution.COMPOSITE.format(name[:200], "an object" if value[:1] == b"{" else "an array")
+            substitution.COMPOSITE.format(
+                name[:200], "an object" if value[:1] == b"{" else "an array"
+            )
         )
     return value[1:-1] if value.startswith(b'"') else value

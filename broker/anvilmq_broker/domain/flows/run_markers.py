@@ -1,7 +1,7 @@
 """Lets a template be rendered before the ID and time of its run are known.
 
-The template is rendered with markers in place of those two values. Each marker is as long as the value, so every size
-check still holds after a plain search and replace has filled them in.
+The template is rendered with markers in place of those two values. Each marker is as long as the
+value, so every size check still holds after a plain search and replace has filled them in.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ from anvilmq_broker.domain.messages.graphs import Step
 def mark(run: Run, *inputs: object) -> Run:
     """Return a run whose ID and time are markers. They are a hash of the inputs, so no input can contain them."""
     values = run.values()
-    digest = hashlib.sha256(msgspec.msgpack.encode((values["run.date"], run.id == DRY_RUN, inputs))).hexdigest()
+    digest = hashlib.sha256(
+        msgspec.msgpack.encode((values["run.date"], run.id == DRY_RUN, inputs))
+    ).hexdigest()
     # The prefixes are not hexadecimal digits, so a match cannot begin in the text before a marker.
     run_id = DRY_RUN if run.id == DRY_RUN else f"I{digest}"[: len(run.id)]
     return replace(run, id=run_id, time=f"T{digest}"[: len(values["run.time"])])
@@ -38,12 +40,18 @@ def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
         return texts and {key: fill_text(text) for key, text in texts.items()}
 
     def fill_data(data: bytes) -> bytes:
-        return data.replace(marked.id.encode(), run.id.encode()).replace(marked.time.encode(), time.encode())
+        return data.replace(marked.id.encode(), run.id.encode()).replace(
+            marked.time.encode(), time.encode()
+        )
 
     def fill_step(node: NewNode) -> Step | None:
         if node.step is None:
             return None
-        filled = {field: fill_data(document) for field, document in graph.documents(node) if field != "job.data"}
+        filled = {
+            field: fill_data(document)
+            for field, document in graph.documents(node)
+            if field != "job.data"
+        }
         step = graph.step_of(graph.with_documents(node, filled))
         limit = step.concurrency
         return replace(step, concurrency=limit and replace(limit, key=fill_text(limit.key)))
@@ -59,4 +67,6 @@ def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
             headers=fill_values(job.headers),
         )
 
-    return [replace(node, job=with_digest(fill_job(node.job)), step=fill_step(node)) for node in nodes]
+    return [
+        replace(node, job=with_digest(fill_job(node.job)), step=fill_step(node)) for node in nodes
+    ]

@@ -46,10 +46,15 @@ def header(limit: RunLimit, holder: JobRef) -> dict[str, str]:
 def with_header(nodes: Sequence[NewNode], limit: RunLimit, holder: JobRef) -> list[NewNode]:
     """Add the slot's header to each node."""
     added = header(limit, holder)
-    return [replace(node, job=replace(node.job, headers={**(node.job.headers or {}), **added})) for node in nodes]
+    return [
+        replace(node, job=replace(node.job, headers={**(node.job.headers or {}), **added}))
+        for node in nodes
+    ]
 
 
-def renew_headers(headers: Mapping[str, str] | None, changes: Mapping[str, str | None]) -> dict[str, str] | None:
+def renew_headers(
+    headers: Mapping[str, str] | None, changes: Mapping[str, str | None]
+) -> dict[str, str] | None:
     """Return a job's headers with the changes applied, or None if none remain. A change to None removes a header."""
     merged = {**(headers or {}), **changes}
     return {name: value for name, value in merged.items() if value is not None} or None

@@ -39,8 +39,9 @@ _CAUSES_WITHOUT_AN_ERROR: Final[Mapping[int | None, str]] = {
     FinishReason.ATTEMPT_TIMEOUT: "its last attempt timed out",
     FinishReason.STALLED: "its lease expired, for example because its worker crashed",
 }
-# These three texts are a stored format, so never reword them. A stored reason that starts with one of them describes a
-# result that is missing although nothing was lost, because the items or the nested steps still have their own results.
+# These three texts are a stored format, so never reword them. A stored reason that starts with one
+# of them describes a result that is missing although nothing was lost, because the items or the
+# nested steps still have their own results.
 _ITEMS_TOO_LARGE: Final = "the results of its items total "
 _ITEM_NOT_JSON: Final = "the result of item {} is not JSON"
 _STEP_OMITTED: Final = "the result of step "
@@ -90,52 +91,93 @@ class Outcome(NamedTuple):
 
     def error(self, job: Job | None) -> str | None:
         """The value of `$(steps.NAME.error)` for a finished step. `job` is its job, unless that was removed."""
-        return None if self.completed else job.finish_message if job and job.finish_message else f"it {self.verb}"
+        return (
+            None
+            if self.completed
+            else job.finish_message
+            if job and job.finish_message
+            else f"it {self.verb}"
+        )
 
     def tolerated(self) -> Outcome:
         """Return the same outcome, except that it does not count as failed."""
         return self._replace(
-            optional=True, reason=FinishReason.CONDITION_NOT_MET if self.reason in SKIPPED else self.reason
+            optional=True,
+            reason=FinishReason.CONDITION_NOT_MET if self.reason in SKIPPED else self.reason,
         )
 
 
-def skip_for_dependencies(job: Job, step: Step, dependencies: Sequence[Outcome], now_ms: int) -> Change | None:
+def skip_for_dependencies(
+    job: Job, step: Step, dependencies: Sequence[Outcome], now_ms: int
+) -> Change | None:
     """Skip a step if the outcomes of its dependencies do not let it run."""
     if step.cleanup:
-        dependencies = [outcome if outcome.cleanup else outcome.tolerated() for outcome in dependencies]
+        dependencies = [
+            outcome if outcome.cleanup else outcome.tolerated() for outcome in dependencies
+        ]
     failed = next((outcome for outcome in dependencies if outcome.counts_as_failed), None)
     if failed is not None and step.run_if is RunIf.SUCCEEDED:
-        return _skip(job, FinishReason.DEPENDENCY_FAILED, f"step {failed.name!r} {failed.verb}", now_ms)
+        return _skip(
+            job, FinishReason.DEPENDENCY_FAILED, f"step {failed.name!r} {failed.verb}", now_ms
+        )
     if failed is None and step.run_if is RunIf.FAILED:
         return _skip(job, FinishReason.CONDITION_NOT_MET, "no dependency failed", now_ms)
     uses = set(step.uses)
-    missing = [outcome for outcome in dependencies if outcome.name in uses and not outcome.completed]
+    missing = [
+        outcome for outcome in dependencies if outcome.name in uses and not outcome.completed
+    ]
     if not missing:
         return None
     cause = max(missing, key=lambda outcome: outcome.counts_as_failed)
-    if step.when is not None and not cause.counts_as_failed and (unknown := _undecided_by(step, step.when, missing)):
+    if (
+        step.when is not None
+        and not cause.counts_as_failed
+        and (unknown := _undecided_by(step, step.when, missing))
+    ):
         problem = f"its condition cannot be evaluated, because step {unknown.name!r} {unknown.verb}"
         return fail(job, f"{problem}; retry the flow from that step", now_ms)
-    reason = FinishReason.DEPENDENCY_FAILED if cause.counts_as_failed else FinishReason.CONDITION_NOT_MET
-    return _skip(job, reason, f"it needs the result of step {cause.name!r}, which {cause.verb}", now_ms)
+    reason = (
+        FinishReason.DEPENDENCY_FAILED if cause.counts_as_failed else FinishReason.CONDITION_NOT_MET
+    )
+    return _skip(
+        job, reason, f"it needs the result of step {cause.name!r}, which {cause.verb}", now_ms
+    )
 
 
 def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Outcome | None:
     """Return a step whose missing result leaves a condition undecided.
 
-    A job whose condition uses a skipped step belongs to the same branch, and is skipped with it. An approval is not.
+    A job whose condition uses a skipped step belongs to the same branch, and is skipped with it. An
+    approval is not.
     """
-    documents = (document for comparison in when.comparisons.values() for document in comparison.documents.values())
-    needed = {reference.step for reference in references.results_in(*documents) if not reference.optional}
+    documents = (
+        document
+        for comparison in when.comparisons.values()
+        for document in comparison.documents.values()
+    )
+    needed = {
+        reference.step for reference in references.results_in(*documents) if not reference.optional
+    }
     is_approval = step.kind is StepKind.SIGNAL
-    return next((one for one in missing if one.name in needed and (is_approval or one.reason not in SKIPPED)), None)
+    return next(
+        (
+            one
+            for one in missing
+            if one.name in needed and (is_approval or one.reason not in SKIPPED)
+        ),
+        None,
+    )
 
 
 def check_inputs(job: Job, used: Sequence[Outcome], now_ms: int) -> Change | None:
     """Fail a step that refers to more data than the engine can load at once."""
     if (size := sum(outcome.result_bytes for outcome in used)) <= MAX_INPUT_BYTES:
         return None
-    return fail(job, f"the results that it refers to total {size} bytes, but the limit is {MAX_INPUT_BYTES}", now_ms)
+    return fail(
+        job,
+        f"the results that it refers to total {size} bytes, but the limit is {MAX_INPUT_BYTES}",
+        now_ms,
+    )
 
 
 def skip_for_condition(
@@ -144,14 +186,22 @@ def skip_for_condition(
     """Skip a step if its condition is not met. Raise SubstitutionError if the value cannot be resolved."""
     causes = []
     for one in when.comparisons.values():
-        cause = _unmet_list(one, sources, is_approval=is_approval) if one.options else _unmet_bound(one, sources)
+        cause = (
+            _unmet_list(one, sources, is_approval=is_approval)
+            if one.options
+            else _unmet_bound(one, sources)
+        )
         if when.is_any and not cause:
             return None
         if cause:
             causes.append(cause)
             if not when.is_any:
                 break
-    return _skip(job, FinishReason.CONDITION_NOT_MET, ", and ".join(causes), now_ms) if causes else None
+    return (
+        _skip(job, FinishReason.CONDITION_NOT_MET, ", and ".join(causes), now_ms)
+        if causes
+        else None
+    )
 
 
 def _unmet_bound(when: Condition, sources: Mapping[str, Source]) -> str:
@@ -162,7 +212,9 @@ def _unmet_bound(when: Condition, sources: Mapping[str, Source]) -> str:
             raise SubstitutionError(f"its condition cannot be evaluated, because {problem}")
         return result
 
-    value, above, below = (number(document) if document else None for document in (when.value, when.above, when.below))
+    value, above, below = (
+        number(document) if document else None for document in (when.value, when.above, when.below)
+    )
     assert value is not None
     if above is not None and value <= above:
         return f"{value} is not greater than {above}"
@@ -175,7 +227,8 @@ def _unmet_list(when: Condition, sources: Mapping[str, Source], *, is_approval: 
     if any(value == _comparable(option.encode()) for option in when.options) != when.negated:
         return ""
     shown = text[:100].decode(errors="ignore")
-    # Skipping an approval lets the later steps through, so the comparison must have been meaningful.
+    # Skipping an approval lets the later steps through, so the comparison must have been
+    # meaningful.
     if is_approval and references.results_in(when.value) and not _is_comparable(text, when.options):
         raise SubstitutionError(
             f"its condition cannot be evaluated, because {shown} has another type than [{', '.join(when.options)}]"
@@ -187,8 +240,12 @@ def _unmet_list(when: Condition, sources: Mapping[str, Source], *, is_approval: 
 def missing_result_warning(name: str, when: Condition, sources: Mapping[str, Source]) -> str:
     """Describe a condition that compares the null of a step without a result, unless it lists null."""
     lists = [one for one in when.comparisons.values() if one.options]
-    guarded = {one.value for one in lists if any(option.strip() == "null" for option in one.options)}
-    for reference in references.results_in(*(one.value for one in lists if one.value not in guarded)):
+    guarded = {
+        one.value for one in lists if any(option.strip() == "null" for option in one.options)
+    }
+    for reference in references.results_in(
+        *(one.value for one in lists if one.value not in guarded)
+    ):
         if reference.step in sources and not sources[reference.step].stored[0]:
             return (
                 f"the condition of step {name!r} compared null, because step {reference.step!r} returned no result; "
@@ -228,7 +285,9 @@ def items_of(step: Step, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
 
 def release(job: Job, context: Context) -> Change:
     """Let a step or an item run. It may still have to wait for children that an earlier run added."""
-    released = replace(job, graph_flags=job.graph_flags & ~(HELD | UNRESOLVED), pending=job.pending - 1)
+    released = replace(
+        job, graph_flags=job.graph_flags & ~(HELD | UNRESOLVED), pending=job.pending - 1
+    )
     if released.pending:
         return Change(job, released, events.Kind.AWAITS_CHILDREN)
     return replace(lifecycle.open_gate(released, context), before=job)
@@ -236,9 +295,15 @@ def release(job: Job, context: Context) -> Change:
 
 def start(job: Job, now_ms: int, *, new_items: int = 0, timeout_ms: int = 0) -> Change:
     """Make a node without a job wait for its items, its steps or its signal."""
-    expires_at_ms = job.expires_at_ms if job.is_stopping else now_ms + timeout_ms if timeout_ms else 0
-    after = replace(job, started_at_ms=now_ms, pending=job.pending + new_items, expires_at_ms=expires_at_ms)
-    return Change(job, replace(after, graph_flags=job.graph_flags & ~UNRESOLVED), events.Kind.AWAITS_CHILDREN)
+    expires_at_ms = (
+        job.expires_at_ms if job.is_stopping else now_ms + timeout_ms if timeout_ms else 0
+    )
+    after = replace(
+        job, started_at_ms=now_ms, pending=job.pending + new_items, expires_at_ms=expires_at_ms
+    )
+    return Change(
+        job, replace(after, graph_flags=job.graph_flags & ~UNRESOLVED), events.Kind.AWAITS_CHILDREN
+    )
 
 
 def admit(item: Job, now_ms: int) -> Change:
@@ -248,19 +313,25 @@ def admit(item: Job, now_ms: int) -> Change:
 
 def skip_item(item: Job, failures: int, now_ms: int) -> Change:
     """Skip an item of a loop that has exceeded `max_failures`."""
-    return _skip(item, FinishReason.DEPENDENCY_FAILED, f"{failures} of the loop's items had failed", now_ms)
+    return _skip(
+        item, FinishReason.DEPENDENCY_FAILED, f"{failures} of the loop's items had failed", now_ms
+    )
 
 
-def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, **options: bool) -> Change:
+def hold_again(
+    job: Job, pending: int, context: Context, restart: Gate | None, **options: bool
+) -> Change:
     """Retry a node of a graph, but hold it until its dependencies and its condition are checked again (rule 9.9).
 
     Args:
         pending: Number of children to wait for.
-        restart: None if the node resumes with the same inputs. Otherwise it starts from scratch, and these are the
-            delay, expiry and LIFO options that apply when its graph releases it.
-        **options: The options of `lifecycle.retry`. A restart ignores them, and always resets the attempts.
+        restart: None if the node resumes with the same inputs. Otherwise it starts from scratch,
+            and these are the delay, expiry and LIFO options that apply when its graph releases it.
+        **options: The options of `lifecycle.retry`. A restart ignores them, and always resets the
+            attempts.
     """
-    # The extra count keeps the node waiting even after its children have finished, until its graph lets it proceed.
+    # The extra count keeps the node waiting even after its children have finished, until its graph
+    # lets it proceed.
     pending_with_hold = pending + 1
     flags = (job.graph_flags & ~CLEANING) | HELD
     if restart is None:
@@ -270,7 +341,9 @@ def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, *
         change = lifecycle.retry(job, pending_with_hold, context, reset_attempts=True)
         change = replace(change, job=replace(change.job, compensates=False, compensating=False))
         flags |= UNRESOLVED  # Its references must be replaced with the new inputs.
-        gate = None if restart == Gate() else restart  # A job with only default options stores no gate.
+        gate = (
+            None if restart == Gate() else restart
+        )  # A job with only default options stores no gate.
     if job.graph_flags & OWNER:
         flags |= UNRESOLVED  # This makes the node's children wait until it has started again.
     return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0))
@@ -279,16 +352,24 @@ def hold_again(job: Job, pending: int, context: Context, restart: Gate | None, *
 def complete(job: Job, result: bytes, now_ms: int, content_type: str = "") -> Change:
     """Complete a node without a job."""
     after = finish(job, State.COMPLETED, FinishReason.COMPLETED, now_ms)
-    return Change(job, after, events.Kind.COMPLETED, result=result, result_content_type=content_type)
+    return Change(
+        job, after, events.Kind.COMPLETED, result=result, result_content_type=content_type
+    )
 
 
 def fail(job: Job, problem: str, now_ms: int) -> Change:
     """Fail a step or an item because of its inputs or a limit."""
     with_message = replace(job, finish_message=truncate_message(problem))
-    return Change(job, finish(with_message, State.FAILED, FinishReason.INVALID_INPUT, now_ms), events.Kind.FAILED)
+    return Change(
+        job,
+        finish(with_message, State.FAILED, FinishReason.INVALID_INPUT, now_ms),
+        events.Kind.FAILED,
+    )
 
 
-def fail_by_outcomes(job: Job, noun: str, failed: Sequence[Outcome], first: Job | None, context: Context) -> Change:
+def fail_by_outcomes(
+    job: Job, noun: str, failed: Sequence[Outcome], first: Job | None, context: Context
+) -> Change:
     """Fail a root or a FOR_EACH step. `first` is the job of the first failed outcome, unless it was removed."""
     cause: JobRef | None = first.ref if first is not None else None
     return lifecycle.fail_by_child(job, cause, describe_failures(noun, failed, first), context)
@@ -322,7 +403,10 @@ def select_results(last_steps: Sequence[Outcome]) -> list[Outcome]:
     """Return the steps whose results fit in the root's result together."""
     selected, size = [], len("{}")
     for step in last_steps:
-        if size + (entry := len(step.name) + len('"":,') + max(step.result_bytes, len("null"))) <= MAX_RESULT_BYTES:
+        if (
+            size + (entry := len(step.name) + len('"":,') + max(step.result_bytes, len("null")))
+            <= MAX_RESULT_BYTES
+        ):
             selected.append(step)
             size += entry
     return selected
@@ -337,23 +421,30 @@ def lost_cause(source: Source) -> str:
     """Return why a worker could not deliver this result or a part of it, or an empty string."""
     if cause := _unavailable_cause(source):
         return "" if _NO_ARRAY.match(cause) else cause
-    return next((reason for reason in source.omitted.values() if not reason.startswith(_STEP_OMITTED)), "")
+    return next(
+        (reason for reason in source.omitted.values() if not reason.startswith(_STEP_OMITTED)), ""
+    )
 
 
-def root_result(last_steps: Sequence[Outcome], sources: Mapping[str, Source], *, is_step: bool) -> tuple[bytes, str]:
+def root_result(
+    last_steps: Sequence[Outcome], sources: Mapping[str, Source], *, is_step: bool
+) -> tuple[bytes, str]:
     """Return a graph's result and its content type. It omits results that are not JSON.
 
     Args:
         sources: The results of those of `last_steps` that fit.
-        is_step: Whether other steps can refer to parts of the result. It then records the parts that are lost or too
-            large. Any other result is read whole, so one lost part makes it unavailable.
+        is_step: Whether other steps can refer to parts of the result. It then records the parts
+            that are lost or too large. Any other result is read whole, so one lost part makes it
+            unavailable.
     """
     results, omitted = dict[str, msgspec.Raw](), dict[str, str]()
     for name in (step.name for step in last_steps):
         subject = f"{_STEP_OMITTED}{name!r}"
         if (source := sources.get(name)) is None:
             remedy = "set its template's result to the parts that you need"
-            omitted[name] = f"{subject} does not fit in the limit of {MAX_RESULT_BYTES} bytes; {remedy}"
+            omitted[name] = (
+                f"{subject} does not fit in the limit of {MAX_RESULT_BYTES} bytes; {remedy}"
+            )
         elif (cause := lost_cause(source)) and not is_step:
             return unavailable(f"{cause} (in step {name!r})")
         elif source.is_json:
@@ -372,12 +463,22 @@ def _omitted_below(field: str | int, source: Source) -> dict[str, str]:
 
 def check_result_inputs(used: Sequence[Reference], steps: Sequence[Outcome]) -> str:
     """Return why the result that a graph declares cannot be built from its steps, or an empty string."""
-    required = {reference.step for reference in used if reference.part == "result" and not reference.optional}
-    if missing := next((step for step in steps if step.name in required and not step.completed), None):
+    required = {
+        reference.step
+        for reference in used
+        if reference.part == "result" and not reference.optional
+    }
+    if missing := next(
+        (step for step in steps if step.name in required and not step.completed), None
+    ):
         return f"step {missing.name!r} {missing.verb}; write '$(steps.{missing.name}.result?)' to get null instead"
     sources = {reference.source for reference in used}
     size = sum(step.result_bytes for step in steps if step.name in sources)
-    return f"its inputs total {size} bytes, but the limit is {MAX_INPUT_BYTES}" if size > MAX_INPUT_BYTES else ""
+    return (
+        f"its inputs total {size} bytes, but the limit is {MAX_INPUT_BYTES}"
+        if size > MAX_INPUT_BYTES
+        else ""
+    )
 
 
 def array_bytes(items: Sequence[Outcome]) -> int:
@@ -401,7 +502,9 @@ def array_result(items: Sequence[Outcome], sources: Mapping[str, Source]) -> tup
         results, omitted = [sources[f".{item.name}"] for item in items], dict[str, str]()
         for index, source in enumerate(results):
             omitted |= _omitted_below(index, source)
-        return b"[%s]" % b",".join(source.text for source in results), references.incomplete_type(omitted)
+        return b"[%s]" % b",".join(source.text for source in results), references.incomplete_type(
+            omitted
+        )
     return unavailable(problem)
 
 

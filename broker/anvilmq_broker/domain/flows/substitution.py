@@ -1,11 +1,12 @@
 """Validate and substitute placeholders such as `$(params.x)` and `$(run.id)` in strings and JSON.
 
-A JSON string that consists of a single placeholder is replaced by the value, which keeps its type. Within a longer
-string, strings are inserted as they are, numbers and booleans are formatted as JSON, and objects and arrays are
-rejected. `$$(` produces a literal `$(`. Inserted values and object keys are never scanned for placeholders.
+A JSON string that consists of a single placeholder is replaced by the value, which keeps its type.
+Within a longer string, strings are inserted as they are, numbers and booleans are formatted as
+JSON, and objects and arrays are rejected. `$$(` produces a literal `$(`. Inserted values and object
+keys are never scanned for placeholders.
 
-A template can contain a million placeholders, but only a few distinct ones. Python code runs once per distinct
-placeholder, which keeps rendering fast.
+A template can contain a million placeholders, but only a few distinct ones. Python code runs once
+per distinct placeholder, which keeps rendering fast.
 """
 
 from __future__ import annotations
@@ -19,7 +20,13 @@ from typing import Any, AnyStr, Final
 import msgspec
 
 from anvilmq_broker.domain import nesting
-from anvilmq_common.references import MAX_FIELDS, RUN_NAMES, SubstitutionError, quote, split_parameter
+from anvilmq_common.references import (
+    MAX_FIELDS,
+    RUN_NAMES,
+    SubstitutionError,
+    quote,
+    split_parameter,
+)
 
 Values = Mapping[str, Any]
 """Maps a placeholder name, such as `params.day`, to its decoded JSON value."""
@@ -34,7 +41,8 @@ _JSON_SYNTAX: Final = {
     b"dollar": rb"(?:\$|\\u0024)",
     b"open": rb"[(\x03]",
     b"close": rb"[)\x04]",
-    # Keep this a character class: early Python 3.11 releases mismatch possessive quantifiers on groups.
+    # Keep this a character class: early Python 3.11 releases mismatch possessive quantifiers on
+    # groups.
     b"name": rb'[^()"\x03\x04]*+',
 }
 _JSON_TOKEN: Final = re.compile(
@@ -51,9 +59,16 @@ _JSON_TOKEN: Final = re.compile(
 
 Each branch starts with a literal, which lets the regex skip other text quickly.
 """
-_MASKS: Final = ((b"\\\\", b"\x01"), (b'\\"', b"\x02"), (b"\\u0028", b"\x03"), (b"\\u0029", b"\x04"))
+_MASKS: Final = (
+    (b"\\\\", b"\x01"),
+    (b'\\"', b"\x02"),
+    (b"\\u0028", b"\x03"),
+    (b"\\u0029", b"\x04"),
+)
 """Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits a string."""
-COMPOSITE: Final = "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
+COMPOSITE: Final = (
+    "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
+)
 
 
 class InvalidJson(SubstitutionError):
@@ -143,7 +158,9 @@ def render(text: str, values: Values, budget: Budget | None = None) -> str:
     """
     if not has_placeholder(text):
         return text
-    return "".join(_substitute(_PLACEHOLDER.split(text), partial(_replacement, values=values), budget))
+    return "".join(
+        _substitute(_PLACEHOLDER.split(text), partial(_replacement, values=values), budget)
+    )
 
 
 def render_json(data: bytes, values: Values, budget: Budget | None = None) -> bytes:
@@ -159,7 +176,9 @@ def render_json(data: bytes, values: Values, budget: Budget | None = None) -> by
     return _unmask(b"".join(_substitute(pieces, partial(_json_replacement, values=values), budget)))
 
 
-def _substitute(pieces: list[AnyStr], replace: Callable[[AnyStr], AnyStr], budget: Budget | None) -> list[AnyStr]:
+def _substitute(
+    pieces: list[AnyStr], replace: Callable[[AnyStr], AnyStr], budget: Budget | None
+) -> list[AnyStr]:
     """Replace the placeholders, which are at the odd indexes. The size budget is checked before building the output."""
     tokens = pieces[1::2]
     replacements: dict[AnyStr, AnyStr] = {}
@@ -213,7 +232,9 @@ def _replacement(token: str, *, values: Values) -> str:
         return "$("
     value = _value(name, values)
     if isinstance(value, dict | list):
-        raise SubstitutionError(COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array"))
+        raise SubstitutionError(
+            COMPOSITE.format(name, "an object" if isinstance(value, dict) else "an array")
+        )
     return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 
@@ -231,7 +252,9 @@ def _value(name: str, values: Values) -> Any:
         return values[name]
     parameter, fields = split_parameter(name)
     if parameter not in values:
-        raise SubstitutionError(_unknown(name, [known for known in values if known not in RUN_NAMES]))
+        raise SubstitutionError(
+            _unknown(name, [known for known in values if known not in RUN_NAMES])
+        )
     value = values[parameter]
     for field in fields:
         if isinstance(value, list) and INDEX.fullmatch(field) and int(field) < len(value):
@@ -239,7 +262,9 @@ def _value(name: str, values: Values) -> Any:
         elif isinstance(value, dict) and field in value:
             value = value[field]
         else:
-            raise SubstitutionError(f"{quote(name)} needs the field {field[:200]!r}; add it to the parameter")
+            raise SubstitutionError(
+                f"{quote(name)} needs the field {field[:200]!r}; add it to the parameter"
+            )
     return value
 
 

@@ -14,14 +14,26 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids, ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import conditions, flow, graph, parameters, references, substitution
+from anvilmq_broker.domain.flows import (
+    conditions,
+    flow,
+    graph,
+    parameters,
+    references,
+    substitution,
+)
 from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
-from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateRecord, TemplateSpec, UpsertTemplate
+from anvilmq_broker.domain.messages.templates import (
+    RunTemplate,
+    TemplateRecord,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.state import UpsertOutcome
@@ -82,7 +94,11 @@ class Run(msgspec.Struct, frozen=True):
         at = datetime.fromtimestamp(self.at_ms / 1_000, UTC)
         local = localtime.to_local(self.at_ms, localtime.get_zone(self.zone)) if self.zone else at
         text = at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        return {"run.id": self.id, "run.time": self.time or text, "run.date": local.date().isoformat()}
+        return {
+            "run.id": self.id,
+            "run.time": self.time or text,
+            "run.date": local.date().isoformat(),
+        }
 
 
 def content_hash(spec: TemplateSpec) -> str:
@@ -92,24 +108,39 @@ def content_hash(spec: TemplateSpec) -> str:
 
 def check(spec: TemplateSpec, bounds: limits.Limits) -> Rejection | None:
     """Return a rejection if the template is invalid or too large."""
-    if (rejection := parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)) is not None:
+    if (
+        rejection := parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)
+    ) is not None:
         return rejection
     if len(_canonical(spec)) > MAX_BYTES:
         return _too_large("template", "the template", "reduce its job data")
     if spec.nodes[0].job.key:
-        field = "root.job.idempotency_key" if spec.nodes[0].step is None else "root.graph.idempotency_key"
+        field = (
+            "root.job.idempotency_key"
+            if spec.nodes[0].step is None
+            else "root.graph.idempotency_key"
+        )
         return invalid(field, "must not be set, because the root job uses run_key as its key")
     known = [f"params.{parameter.name}" for parameter in spec.parameters]
-    known += (f"params.{parameter.name}.FIELD" for parameter in spec.parameters if parameters.has_fields(parameter))
+    known += (
+        f"params.{parameter.name}.FIELD"
+        for parameter in spec.parameters
+        if parameters.has_fields(parameter)
+    )
     try:
         substitution.check(spec.concurrency.key if spec.concurrency else "", known)
     except SubstitutionError as error:
         return invalid("concurrency.key", str(error))
-    if spec.nodes[0].step is not None and (rejection := graph.check(spec.nodes, known, "root")) is not None:
+    if (
+        spec.nodes[0].step is not None
+        and (rejection := graph.check(spec.nodes, known, "root")) is not None
+    ):
         return replace(rejection, reason="TEMPLATE_INVALID")
     for index, node in enumerate(spec.nodes):
         # `graph.check` has validated the payloads of steps.
-        for field, problem in _problems(node.job if node.step is None else replace(node.job, data=b""), known):
+        for field, problem in _problems(
+            node.job if node.step is None else replace(node.job, data=b""), known
+        ):
             return invalid(f"{path_by_key(spec.nodes, index)}.job.{field}", problem)
     return None
 
@@ -126,7 +157,9 @@ def unused_parameters(spec: TemplateSpec) -> list[str]:
             with suppress(SubstitutionError):  # A binary payload has no placeholders.
                 used.update(substitution.names(text))
     used = {split_parameter(name)[0] for name in used}
-    return [parameter.name for parameter in spec.parameters if f"params.{parameter.name}" not in used]
+    return [
+        parameter.name for parameter in spec.parameters if f"params.{parameter.name}" not in used
+    ]
 
 
 def _problems(job: NewJob, known: list[str]) -> Iterator[tuple[str, str]]:
@@ -160,20 +193,29 @@ def path_by_key(nodes: Sequence[NewNode], index: int) -> str:
 
 def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Upserted | Rejection:
     """Create or update a template, with the same ownership and idempotency rules as a scheduler (rule 6.7)."""
-    # A template that an earlier release accepted can be applied again, and carries a warning instead.
-    if not _is_same_source(stored, command) and (impossible := next(conditions.impossible(command.spec), None)):
+    # A template that an earlier release accepted can be applied again, and carries a warning
+    # instead.
+    if not _is_same_source(stored, command) and (
+        impossible := next(conditions.impossible(command.spec), None)
+    ):
         return impossible
     if stored is None:
-        created = Template(command.name, command.spec, content_hash(command.spec), now_ms, now_ms, command.owner)
+        created = Template(
+            command.name, command.spec, content_hash(command.spec), now_ms, now_ms, command.owner
+        )
         return Upserted(UpsertOutcome.CREATED, created)
-    rejection = ownership.check_upsert("template", stored.name, stored.owner, command.owner, adopt=command.adopt)
+    rejection = ownership.check_upsert(
+        "template", stored.name, stored.owner, command.owner, adopt=command.adopt
+    )
     if rejection is not None:
         return rejection
     if ownership.is_stale(stored.owner, command.owner):
         return Upserted(UpsertOutcome.STALE_GENERATION, stored)
     after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
     if command.spec != stored.spec:
-        changed = replace(after, spec=command.spec, content_hash=content_hash(command.spec), updated_ms=now_ms)
+        changed = replace(
+            after, spec=command.spec, content_hash=content_hash(command.spec), updated_ms=now_ms
+        )
         return Upserted(UpsertOutcome.UPDATED, changed)
     adopted = stored.owner is None and after.owner is not None
     return Upserted(UpsertOutcome.UPDATED if adopted else UpsertOutcome.UNCHANGED, after)
@@ -184,7 +226,9 @@ def _is_same_source(stored: Template | None, command: UpsertTemplate) -> bool:
     if stored is None:
         return False
     spec_hash = stored.owner and stored.owner.spec_hash
-    return stored.spec == command.spec or bool(spec_hash and command.owner and command.owner.spec_hash == spec_hash)
+    return stored.spec == command.spec or bool(
+        spec_hash and command.owner and command.owner.spec_hash == spec_hash
+    )
 
 
 def record(template: Template, *, nodes: bool = True) -> TemplateRecord:
@@ -205,7 +249,9 @@ def record(template: Template, *, nodes: bool = True) -> TemplateRecord:
 def listed_size(record: TemplateRecord) -> int:
     """Estimate the size of a template in a list response, in bytes."""
     return sum(
-        len(parameter.default_json or "") + len(parameter.description) + sum(map(len, parameter.enum_json))
+        len(parameter.default_json or "")
+        + len(parameter.description)
+        + sum(map(len, parameter.enum_json))
         for parameter in record.spec.parameters
     )
 
@@ -223,11 +269,13 @@ def run_key(name: str, key: str) -> str:
 def digest(command: RunTemplate, template: Template | None) -> bytes:
     """Return two concatenated hashes: one of the supplied parameters, and one with defaults applied.
 
-    A match on either hash identifies a repeated request, even if the template's defaults have changed since.
+    A match on either hash identifies a repeated request, even if the template's defaults have
+    changed since.
     """
     name = command.name
     if command.run_time_ms or command.time_zone:
-        # These are hashed only if they are set, so that other requests still match the hashes from earlier releases.
+        # These are hashed only if they are set, so that other requests still match the hashes from
+        # earlier releases.
         name = f"{name} {command.run_time_ms} {command.time_zone}"
     supplied_hash = _hash_supplied(name, command.parameters_json)
     bound = parameters.bind(template.spec.parameters, command.parameters_json) if template else None
@@ -264,26 +312,36 @@ def check_run(template: Template | None, command: RunTemplate) -> Rejection | No
     if command.expected_spec_hash and stored != command.expected_spec_hash:
         return rejections.revision_mismatch(stored)
     if command.version and command.version != template.spec.version:
-        message = f"{describe_version(command.name, template, command.version)}; apply that version first"
+        message = (
+            f"{describe_version(command.name, template, command.version)}; apply that version first"
+        )
         return Rejection("REVISION_MISMATCH", message, "version", {"revision": stored})
     return None
 
 
 def describe_version(name: str, current: Template | None, required: str) -> str:
     """Explain that a template does not have the version that a run requires."""
-    actual = f"version {current.spec.version!r}" if current and current.spec.version else "no version"
+    actual = (
+        f"version {current.spec.version!r}" if current and current.spec.version else "no version"
+    )
     return f"the run requires version {required!r} of template {name!r}, which has {actual}"
 
 
 def target_parameters(target: FlowTarget, run: Run) -> str | Rejection:
     """Return a scheduler's flow parameters with the `$(run.*)` placeholders substituted."""
     try:
-        return substitution.render_json((target.parameters_json or "{}").encode(), run.values()).decode()
+        return substitution.render_json(
+            (target.parameters_json or "{}").encode(), run.values()
+        ).decode()
     except SubstitutionError as error:
-        return Rejection("PARAMETER_INVALID", f"parameters_json: {error}", "parameters_json", {"parameter": ""})
+        return Rejection(
+            "PARAMETER_INVALID", f"parameters_json: {error}", "parameters_json", {"parameter": ""}
+        )
     except localtime.UnknownZone:
         # A time zone database update removed or renamed the zone after the scheduler was saved.
-        message = f"the schedule's time zone {run.zone!r} no longer exists; set a current IANA time zone"
+        message = (
+            f"the schedule's time zone {run.zone!r} no longer exists; set a current IANA time zone"
+        )
         return Rejection("TIME_ZONE_UNKNOWN", message, "", {"time_zone": run.zone})
 
 
@@ -323,15 +381,21 @@ def render(
             return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
         except SubstitutionError as error:
             path = path_by_key(template.spec.nodes, index)
-            return Rejection("PARAMETER_INVALID", f"{path}.job: {error}", "parameters_json", {"parameter": ""})
+            return Rejection(
+                "PARAMETER_INVALID", f"{path}.job: {error}", "parameters_json", {"parameter": ""}
+            )
         job = rendered.job
         for field in ("group_id", "custom_id"):
             if getattr(node.job, field) and not getattr(job, field):
-                empty = _invalid_field(field, "must not be empty after rendering; give its parameter a value")
+                empty = _invalid_field(
+                    field, "must not be empty after rendering; give its parameter a value"
+                )
                 return flow.with_node_path(empty, template.spec.nodes, index)
         if (rejection := _check_rendered_job(job, bounds)) is not None:
             return flow.with_node_path(rejection, template.spec.nodes, index)
-        measured = job if node.step is None else rendered  # In a graph, the step's definition counts too.
+        measured = (
+            job if node.step is None else rendered
+        )  # In a graph, the step's definition counts too.
         remaining -= len(_encode(measured))
         if remaining < 0:
             return _too_large("parameters_json", "the rendered flow", "use smaller parameters")
@@ -347,16 +411,23 @@ def render(
     return nodes
 
 
-def limit_for_run(spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run) -> RunLimit | Rejection:
+def limit_for_run(
+    spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run
+) -> RunLimit | Rejection:
     """Render a template's concurrency limit for an existing run, whose parameter values are `given`.
 
-    The limit's key can contain placeholders for parameters. The template may have been edited since the run started, so
-    only the parameters in the key are validated, and their defaults replace missing or null values.
+    The limit's key can contain placeholders for parameters. The template may have been edited since
+    the run started, so only the parameters in the key are validated, and their defaults replace
+    missing or null values.
     """
     assert spec.concurrency is not None
     names_in_key = {split_parameter(name)[0] for name in substitution.names(spec.concurrency.key)}
-    needed = [parameter for parameter in spec.parameters if f"params.{parameter.name}" in names_in_key]
-    known = {parameter.name: given[parameter.name] for parameter in needed if parameter.name in given}
+    needed = [
+        parameter for parameter in spec.parameters if f"params.{parameter.name}" in names_in_key
+    ]
+    known = {
+        parameter.name: given[parameter.name] for parameter in needed if parameter.name in given
+    }
     known_json = parameters.without_nulls(needed, msgspec.json.encode(known))
     bound = parameters.bind(needed, known_json.decode())
     if isinstance(bound, Rejection):
@@ -371,13 +442,21 @@ def _render_limit(limit: RunLimit, values: substitution.Values) -> RunLimit | Re
         key = substitution.render(limit.key, values, substitution.Budget(_MAX_SLOT_KEY))
     except (SubstitutionError, substitution.BudgetExceeded) as error:
         # BudgetExceeded has no message of its own.
-        problem = str(error) or f"its values must total at most {_MAX_SLOT_KEY} bytes; use shorter parameters"
-        return Rejection("PARAMETER_INVALID", f"concurrency.key: {problem}", "parameters_json", {"parameter": ""})
+        problem = (
+            str(error)
+            or f"its values must total at most {_MAX_SLOT_KEY} bytes; use shorter parameters"
+        )
+        return Rejection(
+            "PARAMETER_INVALID", f"concurrency.key: {problem}", "parameters_json", {"parameter": ""}
+        )
     return replace(limit, key=key)
 
 
 def _render_node(
-    node: NewNode, values: substitution.Values, headers: Mapping[str, str] | None, budget: substitution.Budget
+    node: NewNode,
+    values: substitution.Values,
+    headers: Mapping[str, str] | None,
+    budget: substitution.Budget,
 ) -> NewNode:
     if node.step is None:
         return replace(node, job=_render_job(node.job, values, headers, budget))
@@ -387,10 +466,17 @@ def _render_node(
 
 
 def _render_job(
-    job: NewJob, values: substitution.Values, headers: Mapping[str, str] | None, budget: substitution.Budget
+    job: NewJob,
+    values: substitution.Values,
+    headers: Mapping[str, str] | None,
+    budget: substitution.Budget,
 ) -> NewJob:
     def render_values(texts: Mapping[str, str] | None) -> dict[str, str] | None:
-        return {key: substitution.render(text, values, budget) for key, text in texts.items()} if texts else None
+        return (
+            {key: substitution.render(text, values, budget) for key, text in texts.items()}
+            if texts
+            else None
+        )
 
     job_headers = render_values(job.headers)
     key = substitution.render(job.key, values, budget)
@@ -421,7 +507,10 @@ def _digest_content(value: object) -> object:
     fields, count = msgspec.structs.astuple(value), _ALWAYS_IN_DIGEST[type(value)]
     defaults = value.__struct_defaults__[len(value.__struct_defaults__) - len(fields) + count :]
     newer = zip(value.__struct_fields__[count:], fields[count:], defaults, strict=True)
-    return [*map(_digest_content, fields[:count]), *((name, field) for name, field, unset in newer if field != unset)]
+    return [
+        *map(_digest_content, fields[:count]),
+        *((name, field) for name, field, unset in newer if field != unset),
+    ]
 
 
 def _check_rendered_job(job: NewJob, bounds: limits.Limits) -> Rejection | None:
@@ -430,21 +519,31 @@ def _check_rendered_job(job: NewJob, bounds: limits.Limits) -> Rejection | None:
         sizes = {"size": str(len(job.data)), "limit": str(bounds.max_payload_bytes)}
         message = f"data: must be at most {bounds.max_payload_bytes} bytes after rendering, got {len(job.data)}"
         return Rejection("PAYLOAD_TOO_LARGE", message, "data", sizes)
-    for field, text in (("idempotency_key", job.key), ("group_id", job.group_id), ("custom_id", job.custom_id)):
+    for field, text in (
+        ("idempotency_key", job.key),
+        ("group_id", job.group_id),
+        ("custom_id", job.custom_id),
+    ):
         if len(text.encode()) > _MAX_KEY or _CONTROL.search(text):
             return _invalid_field(
-                field, f"must be at most {_MAX_KEY} bytes and contain no control characters after rendering"
+                field,
+                f"must be at most {_MAX_KEY} bytes and contain no control characters after rendering",
             )
     for key, text in (job.labels or {}).items():
         if len(text.encode()) > _MAX_LABEL or "\0" in text:
             return _invalid_field(
-                f"labels.{key}", f"must be at most {_MAX_LABEL} bytes and contain no U+0000 after rendering"
+                f"labels.{key}",
+                f"must be at most {_MAX_LABEL} bytes and contain no U+0000 after rendering",
             )
     headers = job.headers or {}
     if sum(len(key.encode()) + len(text.encode()) for key, text in headers.items()) > _MAX_HEADERS:
-        return _invalid_field("headers", f"must be at most {_MAX_HEADERS} bytes in total after rendering")
+        return _invalid_field(
+            "headers", f"must be at most {_MAX_HEADERS} bytes in total after rendering"
+        )
     return (
-        _invalid_field("headers", "must not contain U+0000") if any("\0" in text for text in headers.values()) else None
+        _invalid_field("headers", "must not contain U+0000")
+        if any("\0" in text for text in headers.values())
+        else None
     )
 
 

@@ -9,13 +9,27 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import backoff
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint, FailedTry, Kind, NewStep, NewWait, Status
+from anvilmq_broker.domain.messages.checkpoints import (
+    Checkpoint,
+    FailedTry,
+    Kind,
+    NewStep,
+    NewWait,
+    Status,
+)
 from anvilmq_broker.domain.messages.common import ErrorInfo
 
 NO_DEADLINE_MS: Final = 250_000_000_000_001
 """The due time of a job that only a signal or a child can wake. Clients never see it."""
 INBOX: Final = (Kind.SIGNAL, Kind.MESSAGE)
-WAITS: Final = (Kind.SLEEP, Kind.SIGNAL_WAIT, Kind.CALL, Kind.STEP_FAILURE, Kind.MESSAGE_WAIT, Kind.ANY_WAIT)
+WAITS: Final = (
+    Kind.SLEEP,
+    Kind.SIGNAL_WAIT,
+    Kind.CALL,
+    Kind.STEP_FAILURE,
+    Kind.MESSAGE_WAIT,
+    Kind.ANY_WAIT,
+)
 _TIMERS: Final = (Kind.SLEEP, Kind.STEP_FAILURE, Kind.LATE_BRANCH)
 _TRIES_KEPT: Final = 5
 _EARLIER_MESSAGE_CHARS: Final = 200
@@ -34,7 +48,8 @@ class Usage(NamedTuple):
         return Usage(self.entries + len(checkpoints), self.size + sum(map(size_of, checkpoints)))
 
 
-# Together, these add about 3 MiB to a delivery, which fits in the largest gRPC message beside the largest payload.
+# Together, these add about 3 MiB to a delivery, which fits in the largest gRPC message beside the
+# largest payload.
 CHECKPOINT_LIMIT: Final = Usage(2_500, 2 << 20)
 SIGNAL_LIMIT: Final = Usage(1_000, 512 << 10)
 """Signals and messages have their own limit, so that a sender cannot use up the space for a handler's steps."""
@@ -45,10 +60,15 @@ ENCODED_OVERHEAD_BYTES: Final = 144
 def size_of(checkpoint: Checkpoint) -> int:
     """Return the number of bytes that count toward a job's limit."""
     details = checkpoint.details
-    size = len(checkpoint.value) + len(f"{checkpoint.name}{checkpoint.content_type}{checkpoint.signal}".encode())
+    size = len(checkpoint.value) + len(
+        f"{checkpoint.name}{checkpoint.content_type}{checkpoint.signal}".encode()
+    )
     if details.error or details.signals:
         errors = filter(None, (details.error, *(failed.error for failed in details.failed_tries)))
-        texts = (*details.signals, *(f"{error.type}{error.message}{error.stack}" for error in errors))
+        texts = (
+            *details.signals,
+            *(f"{error.type}{error.message}{error.stack}" for error in errors),
+        )
         size += sum(len(text.encode()) + 4 for text in texts) + 32 * len(details.failed_tries)
     return size
 
@@ -56,7 +76,9 @@ def size_of(checkpoint: Checkpoint) -> int:
 def check_checkpoints(usage: Usage) -> Rejection | None:
     """Return a rejection if a job cannot have this many steps and waits."""
     if usage.entries > CHECKPOINT_LIMIT.entries:
-        return _over_limit("checkpoints", usage.entries, CHECKPOINT_LIMIT.entries, "continue the work in a new job")
+        return _over_limit(
+            "checkpoints", usage.entries, CHECKPOINT_LIMIT.entries, "continue the work in a new job"
+        )
     if usage.size > CHECKPOINT_LIMIT.size:
         remedy = "store large values elsewhere and return a reference"
         return _over_limit("bytes of checkpoints", usage.size, CHECKPOINT_LIMIT.size, remedy)
@@ -67,18 +89,26 @@ def check_signals(usage: Usage) -> Rejection | None:
     """Return a rejection if a job cannot have this many signals and messages."""
     if usage.entries > SIGNAL_LIMIT.entries:
         return _over_limit(
-            "signals and messages", usage.entries, SIGNAL_LIMIT.entries, "add a job for each event instead"
+            "signals and messages",
+            usage.entries,
+            SIGNAL_LIMIT.entries,
+            "add a job for each event instead",
         )
     if usage.size > SIGNAL_LIMIT.size:
         return _over_limit(
-            "bytes of signals and messages", usage.size, SIGNAL_LIMIT.size, "send a reference instead of the value"
+            "bytes of signals and messages",
+            usage.size,
+            SIGNAL_LIMIT.size,
+            "send a reference instead of the value",
         )
     return None
 
 
 def _over_limit(what: str, value: int, limit: int, remedy: str) -> Rejection:
     message = f"the job would have {value} {what}, but the limit is {limit}; {remedy}"
-    return Rejection("CHECKPOINT_LIMIT", message, metadata={"value": str(value), "limit": str(limit)})
+    return Rejection(
+        "CHECKPOINT_LIMIT", message, metadata={"value": str(value), "limit": str(limit)}
+    )
 
 
 def with_details(checkpoint: Checkpoint, **changes: object) -> Checkpoint:
@@ -98,7 +128,9 @@ def begin(wait: NewWait, inbox: Iterable[Checkpoint], now_ms: int) -> Checkpoint
 
 def renew(stored: Checkpoint, wait: NewWait) -> Checkpoint:
     """Record that a job suspends for a wait. A deployment may have changed the names that it accepts."""
-    return with_details(stored, abandoned=False, signals=wait.signals, required_after_turn=wait.required_after_turn)
+    return with_details(
+        stored, abandoned=False, signals=wait.signals, required_after_turn=wait.required_after_turn
+    )
 
 
 def end(wait: Checkpoint, status: Status, at_ms: int) -> Checkpoint:
@@ -118,22 +150,38 @@ def accepts(wait: Checkpoint, sent: Checkpoint) -> bool:
 def unread(stored: Sequence[Checkpoint]) -> list[str]:
     """Return the names of the signals that no wait has asked for, and of the messages that none has consumed."""
     awaited = {wait.signal for wait in stored if wait.kind in (Kind.SIGNAL_WAIT, Kind.ANY_WAIT)}
-    signals = (sent.name for sent in stored if sent.kind is Kind.SIGNAL and sent.name not in awaited)
-    messages = (sent.signal for sent in stored if sent.kind is Kind.MESSAGE and sent.status is Status.PENDING)
+    signals = (
+        sent.name for sent in stored if sent.kind is Kind.SIGNAL and sent.name not in awaited
+    )
+    messages = (
+        sent.signal
+        for sent in stored
+        if sent.kind is Kind.MESSAGE and sent.status is Status.PENDING
+    )
     return list(dict.fromkeys((*signals, *messages)))
 
 
 def is_awaited(checkpoint: Checkpoint) -> bool:
     """Return whether this is a wait that has not ended, and that the handler still had when it last suspended."""
-    return checkpoint.kind in WAITS and checkpoint.status is Status.PENDING and not checkpoint.details.abandoned
+    return (
+        checkpoint.kind in WAITS
+        and checkpoint.status is Status.PENDING
+        and not checkpoint.details.abandoned
+    )
 
 
 def wake_at_ms(waits: Sequence[Checkpoint], stored: Iterable[Checkpoint], now_ms: int) -> int:
     """Return when a job that suspends now must run again, which is when the first of its waits ends."""
     receiving = [wait for wait in waits if wait.details.signals]
-    after_calls_ms = now_ms + wake_delay_ms(sum(wait.kind is Kind.CALL and is_awaited(wait) for wait in waits))
+    after_calls_ms = now_ms + wake_delay_ms(
+        sum(wait.kind is Kind.CALL and is_awaited(wait) for wait in waits)
+    )
     ends = [
-        wait.due_at_ms or NO_DEADLINE_MS if is_awaited(wait) else after_calls_ms if wait.kind is Kind.CALL else now_ms
+        wait.due_at_ms or NO_DEADLINE_MS
+        if is_awaited(wait)
+        else after_calls_ms
+        if wait.kind is Kind.CALL
+        else now_ms
         for wait in waits
     ]
     for other in stored:
@@ -147,35 +195,54 @@ def wake_at_ms(waits: Sequence[Checkpoint], stored: Iterable[Checkpoint], now_ms
 def wake_delay_ms(unfinished_calls: int) -> int:
     """Return how long a caller stays suspended after one of its calls has finished (rule 10.5).
 
-    Each run replays every call, so waking the caller for each of many calls would take quadratic time.
+    Each run replays every call, so waking the caller for each of many calls would take quadratic
+    time.
     """
-    return 0 if unfinished_calls < _MANY_CALLS else min(unfinished_calls * _DELAY_PER_CALL_MS, MAX_WAKE_DELAY_MS)
+    return (
+        0
+        if unfinished_calls < _MANY_CALLS
+        else min(unfinished_calls * _DELAY_PER_CALL_MS, MAX_WAKE_DELAY_MS)
+    )
 
 
 def as_of(checkpoint: Checkpoint, now_ms: int) -> Checkpoint:
     """End a pending wait if its time has come. A signal that arrives from then on is too late for it."""
     if checkpoint.status is not Status.PENDING or not 0 < checkpoint.due_at_ms <= now_ms:
         return checkpoint
-    return end(checkpoint, Status.DONE if checkpoint.kind in _TIMERS else Status.TIMED_OUT, checkpoint.due_at_ms)
+    return end(
+        checkpoint,
+        Status.DONE if checkpoint.kind in _TIMERS else Status.TIMED_OUT,
+        checkpoint.due_at_ms,
+    )
 
 
 def before_deadlines(stored: Iterable[Checkpoint], now_ms: int) -> int:
     """Return the latest time, up to now, at which none of a job's pending sleeps and timeouts had ended (rule 8.7)."""
-    return min((now_ms, *(wait.due_at_ms - 1 for wait in stored if wait.due_at_ms and is_awaited(wait))))
+    return min(
+        (now_ms, *(wait.due_at_ms - 1 for wait in stored if wait.due_at_ms and is_awaited(wait)))
+    )
 
 
 def fail_try(
     stored: Checkpoint | None, item: NewStep, policy: backoff.Backoff, spread: float, now_ms: int
 ) -> Checkpoint:
     """Record a failed try of a step, and start its backoff unless it was the last (rule 10.7)."""
-    if stored is not None and (stored.status is Status.FAILED or stored.details.tries >= item.details.tries):
+    if stored is not None and (
+        stored.status is Status.FAILED or stored.details.tries >= item.details.tries
+    ):
         return stored
     error, started_at_ms = item.details.error or ErrorInfo(), now_ms - item.details.duration_ms
-    failed = FailedTry(started_at_ms, now_ms, ErrorInfo(error.type, error.message[:_EARLIER_MESSAGE_CHARS]))
+    failed = FailedTry(
+        started_at_ms, now_ms, ErrorInfo(error.type, error.message[:_EARLIER_MESSAGE_CHARS])
+    )
     tries = (*(stored.details.failed_tries if stored else ()), failed)[-_TRIES_KEPT:]
     details = replace(item.details, duration_ms=0, ended_at_ms=now_ms, failed_tries=tries)
     is_last = item.status is Status.FAILED
-    due_at_ms = 0 if is_last else now_ms + backoff.next_delay_ms(item.backoff or policy, details.tries, spread)
+    due_at_ms = (
+        0
+        if is_last
+        else now_ms + backoff.next_delay_ms(item.backoff or policy, details.tries, spread)
+    )
     first = stored or Checkpoint(Kind.STEP_FAILURE, item.name, at_ms=started_at_ms)
     status = Status.FAILED if is_last else Status.PENDING
     return replace(first, status=status, due_at_ms=due_at_ms, value=item.value, details=details)
@@ -188,7 +255,13 @@ def observe(stored: Checkpoint | None, item: NewStep, now_ms: int) -> Checkpoint
     wait = stored or Checkpoint(item.kind, item.name, at_ms=now_ms)
     ended_at_ms = wait.details.ended_at_ms if wait.status is item.status else 0
     details = replace(item.details, ended_at_ms=ended_at_ms or now_ms, signals=wait.details.signals)
-    return replace(wait, status=item.status, signal=item.signal or wait.signal, value=item.value, details=details)
+    return replace(
+        wait,
+        status=item.status,
+        signal=item.signal or wait.signal,
+        value=item.value,
+        details=details,
+    )
 
 
 def visible_time(at_ms: int) -> int:

@@ -23,12 +23,17 @@ from anvilmq_broker.domain.state import State
 def start_in_order(jobs: Sequence[NewJob]) -> bool:
     """Return whether a batch is already in priority order, so that its jobs can go straight to idle workers.
 
-    Otherwise the whole batch must be queued first, so that the most urgent job starts first (rule 1.3).
+    Otherwise the whole batch must be queued first, so that the most urgent job starts first (rule
+    1.3).
     """
-    return all(later.priority >= earlier.priority and not later.lifo for earlier, later in pairwise(jobs))
+    return all(
+        later.priority >= earlier.priority and not later.lifo for earlier, later in pairwise(jobs)
+    )
 
 
-def create(new: NewJob, number: int, policy: Policy, context: Context, origin: Origin | None = None) -> Job:
+def create(
+    new: NewJob, number: int, policy: Policy, context: Context, origin: Origin | None = None
+) -> Job:
     """Create a waiting job, or a delayed job if it is due in the future (rule 1.3)."""
     now = context.now_ms
     run_at = max(new.run_at_ms, now + new.delay_ms)
@@ -77,7 +82,9 @@ def create_node(
 ) -> Job:
     """Create a job in a flow. A job with children starts out waiting for them (rule 5.1)."""
     if not position.children:
-        return replace(create(new, number, policy, context, origin), flow=position.flow, level=position.level)
+        return replace(
+            create(new, number, policy, context, origin), flow=position.flow, level=position.level
+        )
     gate = Gate(new.delay_ms, new.expires_after_ms, new.lifo)
     return replace(
         create(replace(new, lifo=False), number, policy, context, origin),

@@ -21,13 +21,17 @@ _VARYING: Final = re.compile(
     """,
     re.VERBOSE,
 )
-_CODE_PREFIX: Final = re.compile(r"(?:http|status|code|errno|error|occurred)\W{0,3}$", re.IGNORECASE)
+_CODE_PREFIX: Final = re.compile(
+    r"(?:http|status|code|errno|error|occurred)\W{0,3}$", re.IGNORECASE
+)
 _CODE_TUPLE: Final = re.compile(r"\(\d{3,4}, b?['\"]")
 """The start of an SMTP reply or a MySQL error."""
 _CODE_SUFFIX: Final = re.compile(r",| [A-Z]")
 _CLASS_PATH: Final = re.compile(r"[a-z_]\w*(?:\.\w+)*\.[A-Z][a-z]+[A-Z][A-Za-z]+")
 _NAME_PREFIX: Final = re.compile(r"\b(?:constraint|relation|column|table|attribute|module named) $")
-_QUOTED_CODE: Final = re.compile(r"\[(?:Errno -?\d+|SSL: \w+)\]|^['\"][1-5]\d\d [A-Z][A-Za-z -]*['\"]$")
+_QUOTED_CODE: Final = re.compile(
+    r"\[(?:Errno -?\d+|SSL: \w+)\]|^['\"][1-5]\d\d [A-Z][A-Za-z -]*['\"]$"
+)
 _MORE_RECIPIENTS: Final = re.compile(r"(\*: \(\d{3}, \*\))(?:, \1)+")
 _ADDRESS: Final = re.compile(
     r"""
@@ -57,7 +61,11 @@ def group_of(error: str, job_name: str) -> str:
         if address["port"] not in (None, "80", "443"):
             service += f":{address['port']}"
     # The timeouts of httpx, asyncio and fetch name no host, so the handler is the only clue.
-    if service in ("", "*") and _TIMEOUT.search(pattern) and (": " in pattern or _TYPE.match(pattern)):
+    if (
+        service in ("", "*")
+        and _TIMEOUT.search(pattern)
+        and (": " in pattern or _TYPE.match(pattern))
+    ):
         service = f"job:{job_name}"
     return f"{pattern} @{service}" if service else pattern
 
@@ -66,8 +74,8 @@ def group_of(error: str, job_name: str) -> str:
 def pattern_of(error: str) -> str:
     """Return the first line of an error with * in place of quoted text, addresses, paths, identifiers and numbers.
 
-    Exception types and the names of things in a schema are kept. So are error codes, because a 404 and a 503 call for
-    different actions.
+    Exception types and the names of things in a schema are kept. So are error codes, because a 404
+    and a 503 call for different actions.
     """
     line = _cause(error)
     message_start = match.end() if (match := _TYPE.match(line)) else 0
@@ -94,5 +102,8 @@ def _generalize(part: re.Match[str]) -> str:
         return text
     is_http_status = start == 0 and len(text) == 3 and _CODE_SUFFIX.match(message, 3)
     return (
-        text if is_http_status or (len(text) <= 3 and _CODE_PREFIX.search(message, max(0, start - 11), start)) else "*"
+        text
+        if is_http_status
+        or (len(text) <= 3 and _CODE_PREFIX.search(message, max(0, start - 11), start))
+        else "*"
     )

@@ -47,15 +47,19 @@ def start(job: Job, token: str, worker_id: str, claim_id: str, now_ms: int) -> J
 def settle(job: Job, item: Settlement, context: Context) -> Change:
     """End an attempt with the outcome that its worker reported (rules 1.6, 1.7 and 1.9).
 
-    The caller must check the lease token first. If cancellation was requested, the job is cancelled regardless of the
-    outcome.
+    The caller must check the lease token first. If cancellation was requested, the job is cancelled
+    regardless of the outcome.
     """
     if job.cancel_requested:
         return _settled_as_cancelled(job, item, context)
     match item.outcome:
         case SettleOutcome.COMPLETE if job.compensating:
-            after = finish(_record_settlement(job, item), State.CANCELLED, cancel_reason(job), context.now_ms)
-            return end_attempt(job, after, events.Kind.CANCELLED, AttemptOutcome.CANCELLED, context, item)
+            after = finish(
+                _record_settlement(job, item), State.CANCELLED, cancel_reason(job), context.now_ms
+            )
+            return end_attempt(
+                job, after, events.Kind.CANCELLED, AttemptOutcome.CANCELLED, context, item
+            )
         case SettleOutcome.COMPLETE:
             return _complete(job, item, context)
         case SettleOutcome.FAIL:
@@ -72,7 +76,11 @@ def settle(job: Job, item: Settlement, context: Context) -> Change:
 
 def must_await(job: Job, item: Settlement) -> bool:
     """Return whether a completion must be rejected because the job has unfinished children (rule 5.5)."""
-    return job.pending > 0 and item.outcome == SettleOutcome.COMPLETE and not (job.cancel_requested or job.compensating)
+    return (
+        job.pending > 0
+        and item.outcome == SettleOutcome.COMPLETE
+        and not (job.cancel_requested or job.compensating)
+    )
 
 
 def replayed_state(job: Job, item: Settlement) -> int | None:
@@ -117,7 +125,9 @@ def time_out(job: Job, context: Context) -> Change:
 def fail_copy(job: Job, error: ErrorInfo, context: Context) -> Change:
     """Record the failure that a job had in the system that it was copied from (rule 1.21)."""
     item = Settlement(job.number, job.created_ms, "", SettleOutcome.FAIL, error=error)
-    started = replace(job, started_at_ms=context.now_ms, finish_message=truncate_message(_error_text(item)))
+    started = replace(
+        job, started_at_ms=context.now_ms, finish_message=truncate_message(_error_text(item))
+    )
     after = finish(started, State.FAILED, FinishReason.ATTEMPTS_EXHAUSTED, context.now_ms)
     return end_attempt(started, after, events.Kind.FAILED, AttemptOutcome.FAILED, context, item)
 
@@ -130,8 +140,8 @@ def undeliver(job: Job, context: Context) -> Change:
 def abandon(job: Job, context: Context) -> Change:
     """Release a job whose worker reconnected without it (rule 1.7), or that was active in a restored backup.
 
-    The delivery may have been lost, so it does not use an attempt. The job may also have crashed the worker, so it does
-    count toward `max_starts`.
+    The delivery may have been lost, so it does not use an attempt. The job may also have crashed
+    the worker, so it does count toward `max_starts`.
     """
     refunded = replace(job, attempt=job.attempt - 1)
     if job.starts_exhausted and not job.cancel_requested:
@@ -150,7 +160,9 @@ def _take_back(job: Job, refunded: Job, context: Context) -> Change:
 
 
 def _complete(job: Job, item: Settlement, context: Context) -> Change:
-    after = finish(_record_settlement(job, item), State.COMPLETED, FinishReason.COMPLETED, context.now_ms)
+    after = finish(
+        _record_settlement(job, item), State.COMPLETED, FinishReason.COMPLETED, context.now_ms
+    )
     return Change(
         job,
         replace(after, last_state=after.state),
@@ -170,7 +182,9 @@ def _fail(job: Job, item: Settlement, context: Context) -> Change:
     elif job.starts_exhausted:
         after = finish(settled, State.FAILED, FinishReason.MAX_STARTS, context.now_ms)
     else:
-        delay = item.retry_after_ms if item.retry_after_ms is not None else _backoff_ms(job, context)
+        delay = (
+            item.retry_after_ms if item.retry_after_ms is not None else _backoff_ms(job, context)
+        )
         after = requeue(settled, delay, context)
     if not after.terminal:
         return end_attempt(job, after, events.Kind.RETRYING, AttemptOutcome.FAILED, context, item)
@@ -200,7 +214,10 @@ def _release(job: Job, item: Settlement, context: Context) -> Change:
 def _hold(job: Job, item: Settlement, context: Context) -> Change:
     """Delay a job whose code does not fit its checkpoints, without using an attempt or a start (rule 10.11)."""
     held = replace(
-        _record_settlement(job, item), attempt=job.attempt - 1, past_starts=job.past_starts + 1, on_hold=True
+        _record_settlement(job, item),
+        attempt=job.attempt - 1,
+        past_starts=job.past_starts + 1,
+        on_hold=True,
     )
     after = requeue(held, item.delay_ms, context)
     return end_attempt(job, after, events.Kind.RELEASED, AttemptOutcome.RELEASED, context, item)
@@ -218,7 +235,9 @@ def _await_children(job: Job, item: Settlement, context: Context) -> Change:
 
 def _suspend(job: Job, item: Settlement, context: Context) -> Change:
     """Delay the job by `item.delay_ms`, which the store derives from its waits (rule 10.2)."""
-    refunded = replace(_record_settlement(job, item), attempt=job.attempt - 1, past_starts=job.starts, stalled=0)
+    refunded = replace(
+        _record_settlement(job, item), attempt=job.attempt - 1, past_starts=job.starts, stalled=0
+    )
     after = requeue(refunded, item.delay_ms, context)
     # A failed try goes in the job's history. The metrics counted it when it was saved.
     outcome = AttemptOutcome.FAILED if item.error else AttemptOutcome.SUSPENDED
@@ -247,7 +266,9 @@ def _terminal_event(job: Job) -> events.Kind:
 def _fail_max_starts(job: Job, last: str, context: Context) -> Job:
     """Fail a job that reached `max_starts`. `last` describes how its final attempt ended."""
     after = finish(job, State.FAILED, FinishReason.MAX_STARTS, context.now_ms)
-    message = f"the job reached its limit of {job.policy.max_starts} starts; the last attempt {last}"
+    message = (
+        f"the job reached its limit of {job.policy.max_starts} starts; the last attempt {last}"
+    )
     return replace(after, finish_message=truncate_message(message))
 
 

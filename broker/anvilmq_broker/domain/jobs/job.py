@@ -94,27 +94,32 @@ class Job(msgspec.Struct, frozen=True):
 
     Attributes:
         run_at_ms: When the job is due, or when it was queued if it has no delay.
-        ready_at_ms: Together with `ready_seq`, the job's position in the ready queue. None if it is not queued.
+        ready_at_ms: Together with `ready_seq`, the job's position in the ready queue. None if it is
+            not queued.
         token: The lease token, which is set only while the job is active.
-        last_token: Together with `last_outcome` and `last_state`, the latest settlement, which is kept for replay.
+        last_token: Together with `last_outcome` and `last_state`, the latest settlement, which is
+            kept for replay.
         caused_by: The scheduled run that replaced this job, or the child that caused it to fail.
         flow: The root job of the flow that contains this job.
         level: Depth in the flow, where the root is 1.
         pending: Number of children that the job is waiting for.
         past_starts: Number of starts before the last manual retry or suspension.
-        absolute_start: Whether the producer gave the due time as a date. A change of the clock does not move it.
+        absolute_start: Whether the producer gave the due time as a date. A change of the clock does
+            not move it.
         absolute_expiry: The same for the expiry time.
-        successor: Whether the job is waiting for another job with the same deduplication ID to finish (keep-last mode).
-            Until then, it stays out of the ready queue and its group.
+        successor: Whether the job is waiting for another job with the same deduplication ID to
+            finish (keep-last mode). Until then, it stays out of the ready queue and its group.
         durable: Whether the job has checkpoints or signals.
-        compensates: Whether the handler has asked to run again if the job is cancelled (rule 10.10).
+        compensates: Whether the handler has asked to run again if the job is cancelled (rule
+            10.10).
         compensating: Whether the job has been cancelled, and is finishing its compensation.
         on_hold: Whether the job is waiting for code that fits its checkpoints (rule 10.11).
-        timed_out: Whether this graph has passed its deadline, and is waiting for clean-up before it fails. For an active
-            job, whether its attempt has timed out, and is waiting for the handler to stop (rule 9.14).
+        timed_out: Whether this graph has passed its deadline, and is waiting for clean-up before it
+            fails. For an active job, whether its attempt has timed out, and is waiting for the
+            handler to stop (rule 9.14).
         called: Whether the job's parent called it, and must be woken when it finishes.
-        group_id: The job's group, if any. The group then decides the job's position in the ready queue, so the store
-            ignores any position that a transition sets.
+        group_id: The job's group, if any. The group then decides the job's position in the ready
+            queue, so the store ignores any position that a transition sets.
     """
 
     number: int
@@ -192,7 +197,9 @@ class Job(msgspec.Struct, frozen=True):
 
     def is_suspended(self, now_ms: int) -> bool:
         """Return whether the handler suspended the job in its last run, and nothing has woken it yet (rule 10.2)."""
-        was_suspended = self.last_outcome == SettleOutcome.SUSPEND and self.starts == self.past_starts
+        was_suspended = (
+            self.last_outcome == SettleOutcome.SUSPEND and self.starts == self.past_starts
+        )
         return was_suspended and not (self.terminal or self.on_hold) and self.run_at_ms > now_ms
 
     @property
@@ -228,7 +235,9 @@ class Job(msgspec.Struct, frozen=True):
     @property
     def due_at_ms(self) -> int:
         """When the job is due, or 0 if it has never been delayed or requeued."""
-        return self.run_at_ms if self.state is State.DELAYED or self.run_at_ms > self.created_ms else 0
+        return (
+            self.run_at_ms if self.state is State.DELAYED or self.run_at_ms > self.created_ms else 0
+        )
 
     @property
     def ref(self) -> JobRef:
@@ -238,8 +247,8 @@ class Job(msgspec.Struct, frozen=True):
 class AttemptEnd(msgspec.Struct, frozen=True):
     """An attempt that ended without completing the job.
 
-    `settle_outcome` and `settled_state` hold the worker's settlement and the response to it, for replay. Both are 0 if
-    the worker did not settle the attempt.
+    `settle_outcome` and `settled_state` hold the worker's settlement and the response to it, for
+    replay. Both are 0 if the worker did not settle the attempt.
     """
 
     record: AttemptRecord

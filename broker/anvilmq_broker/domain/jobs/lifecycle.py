@@ -27,14 +27,25 @@ from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 
 def unpark(job: Job, context: Context) -> Change | None:
     """Requeue a job that its worker returned with a delay (rule 1.7). Return None if the timer no longer applies."""
-    if job.group_id or job.state is not State.DELAYED or job.ready_at_ms is not None or job.run_at_ms > context.now_ms:
+    if (
+        job.group_id
+        or job.state is not State.DELAYED
+        or job.ready_at_ms is not None
+        or job.run_at_ms > context.now_ms
+    ):
         return None
-    return None if job.successor else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
+    return (
+        None if job.successor else Change(job, requeue_at_front(job, context), events.Kind.RELEASED)
+    )
 
 
 def wake(job: Job, context: Context, delay_ms: int = 0) -> Change:
     """Make a suspended job due (rule 10.3). It still waits for any children that it added without calling them."""
-    return Change(job, requeue(job, delay_ms, context), events.Kind.PROMOTED if not delay_ms else events.Kind.RELEASED)
+    return Change(
+        job,
+        requeue(job, delay_ms, context),
+        events.Kind.PROMOTED if not delay_ms else events.Kind.RELEASED,
+    )
 
 
 def has_expired(starts: int, expires_at_ms: int, now_ms: int) -> bool:
@@ -48,26 +59,37 @@ def expire(job: Job, now_ms: int) -> Change | None:
         return None
     if job.is_jobless:
         timed_out = replace(job, finish_message="no signal arrived before the timeout")
-        return Change(job, finish(timed_out, State.FAILED, FinishReason.SIGNAL_TIMEOUT, now_ms), events.Kind.FAILED)
-    return Change(job, finish(job, State.CANCELLED, FinishReason.EXPIRED, now_ms), events.Kind.CANCELLED)
+        return Change(
+            job,
+            finish(timed_out, State.FAILED, FinishReason.SIGNAL_TIMEOUT, now_ms),
+            events.Kind.FAILED,
+        )
+    return Change(
+        job, finish(job, State.CANCELLED, FinishReason.EXPIRED, now_ms), events.Kind.CANCELLED
+    )
 
 
 def cancel(job: Job, reason: str, now_ms: int, caused_by: JobRef | None = None) -> Change | None:
     """Cancel a job, or request cancellation if it is active (rule 1.9). Return None if nothing changes.
 
     Args:
-        caused_by: The scheduled run that replaces this job, which makes the finish reason REPLACED (rule 6.6).
+        caused_by: The scheduled run that replaces this job, which makes the finish reason REPLACED
+            (rule 6.6).
     """
     if job.terminal or (job.cancel_requested and not job.compensates and not job.is_jobless):
         return None
     with_reason = replace(job, finish_message=reason, caused_by=caused_by, compensates=False)
     if job.state is State.ACTIVE:
-        return Change(job, replace(with_reason, cancel_requested=True), events.Kind.CANCEL_REQUESTED)
+        return Change(
+            job, replace(with_reason, cancel_requested=True), events.Kind.CANCEL_REQUESTED
+        )
     after = finish(with_reason, State.CANCELLED, cancel_reason(with_reason), now_ms)
     return Change(job, after, events.Kind.CANCELLED)
 
 
-def cancel_gracefully(job: Job, reason: str, context: Context, caused_by: JobRef | None = None) -> Change | None:
+def cancel_gracefully(
+    job: Job, reason: str, context: Context, caused_by: JobRef | None = None
+) -> Change | None:
     """Like `cancel`, but let a handler that compensates run again before its job is cancelled (rule 10.10)."""
     if not job.compensates or job.terminal or job.is_held:
         return cancel(job, reason, context.now_ms, caused_by)
@@ -75,7 +97,11 @@ def cancel_gracefully(job: Job, reason: str, context: Context, caused_by: JobRef
         return None
     with_reason = replace(job, finish_message=reason, caused_by=caused_by)
     is_active = job.state is State.ACTIVE
-    after = replace(with_reason, cancel_requested=True) if is_active else stop_cancelled(with_reason, context)
+    after = (
+        replace(with_reason, cancel_requested=True)
+        if is_active
+        else stop_cancelled(with_reason, context)
+    )
     return Change(job, after, events.Kind.CANCEL_REQUESTED)
 
 
@@ -114,17 +140,25 @@ def fail_by_child(job: Job, child: JobRef | None, message: str, context: Context
 
 
 def retry(
-    job: Job, pending: int, context: Context, *, reset_attempts: bool, keep_attempts: bool = False, lifo: bool = False
+    job: Job,
+    pending: int,
+    context: Context,
+    *,
+    reset_attempts: bool,
+    keep_attempts: bool = False,
+    lifo: bool = False,
 ) -> Change:
     """Requeue a finished job, or make it wait for `pending` children (rule 1.5).
 
     The expiry time is cleared, because it could otherwise cancel the job again immediately.
 
     Args:
-        reset_attempts: Whether the job gets all of its attempts back. This overrides `keep_attempts`.
-        keep_attempts: Whether to leave the count of used attempts as it is. By default, it is lowered if necessary so
-            that one attempt remains.
-        lifo: Whether the job goes to the front of its queue. This is ignored if it has a group or pending children.
+        reset_attempts: Whether the job gets all of its attempts back. This overrides
+            `keep_attempts`.
+        keep_attempts: Whether to leave the count of used attempts as it is. By default, it is
+            lowered if necessary so that one attempt remains.
+        lifo: Whether the job goes to the front of its queue. This is ignored if it has a group or
+            pending children.
     """
     if reset_attempts:
         attempts_used = 0
@@ -144,7 +178,8 @@ def retry(
     after = transition(
         job,
         State.WAITING_CHILDREN if pending else State.WAITING,
-        # A parent gets no new due time, because a backward clock step could leave that time far in the future.
+        # A parent gets no new due time, because a backward clock step could leave that time far in
+        # the future.
         run_at_ms=min(job.created_ms, context.now_ms) if pending else context.now_ms,
         ready_at_ms=ready_at_ms,
         ready_seq=ready_seq,
@@ -156,7 +191,8 @@ def retry(
         finish_message="",
         cancel_requested=False,
         timed_out=False,
-        # Retrying a cancelled job abandons its compensation. Retrying a failed compensation continues it.
+        # Retrying a cancelled job abandons its compensation. Retrying a failed compensation
+        # continues it.
         compensates=job.compensates and not job.undoes_cancellation,
         compensating=job.compensating and not job.undoes_cancellation,
         caused_by=None,

@@ -22,7 +22,8 @@ QUEUE_DEFAULT: Final = -1
 def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
     """Apply the job's options over the queue's options and the broker's defaults (rule 1.6).
 
-    `max_starts` is raised to `max_attempts` if necessary. The gateway rejects an explicit value that is too low.
+    `max_starts` is raised to `max_attempts` if necessary. The gateway rejects an explicit value
+    that is too low.
     """
     if patch is None and queue is None:
         return DEFAULT
@@ -34,7 +35,8 @@ def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
         if (value := getattr(source, name)) is not None and value != QUEUE_DEFAULT
     }
     if patch is not None:
-        # An inherited count would delete the job before the retention time that it chose (rule 1.18).
+        # An inherited count would delete the job before the retention time that it chose (rule
+        # 1.18).
         if patch.retain_completed_ms is not None:
             values["keep_completed"] = patch.keep_completed
         if patch.retain_failed_ms is not None:
@@ -48,14 +50,17 @@ def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
 
 def by_count(patch: PolicyPatch | None, completed: int, failed: int) -> PolicyPatch:
     """Return the options of the root of a flow that is kept in its scheduler's history."""
-    forever = replace(patch or PolicyPatch(), retain_completed_ms=HISTORY_MS, retain_failed_ms=HISTORY_MS)
+    forever = replace(
+        patch or PolicyPatch(), retain_completed_ms=HISTORY_MS, retain_failed_ms=HISTORY_MS
+    )
     return replace(forever, keep_completed=completed, keep_failed=failed)
 
 
 def with_handler_limits(policy: Policy, limits: HandlerLimits, attempt: int) -> Policy:
     """Apply the limits declared by the worker's job handler wherever the job set none (rule 1.15).
 
-    The limit is raised to the current attempt, although manual retries can take that past the highest limit.
+    The limit is raised to the current attempt, although manual retries can take that past the
+    highest limit.
     """
     own_attempts, own_timeout = _own_limits(policy)
     if not own_attempts and limits.max_attempts is not None:
@@ -93,7 +98,8 @@ def _own_limits(policy: Policy) -> tuple[bool, bool]:
 def _finalize(policy: Policy, *, own_attempts: bool, own_timeout: bool) -> Policy:
     """Raise `max_starts` to at least `max_attempts`, and record which limits the job set itself.
 
-    An `own_*` field is None in the usual cases: the job set a non-default value, or it inherited the default.
+    An `own_*` field is None in the usual cases: the job set a non-default value, or it inherited
+    the default.
     """
     custom_attempts = policy.max_attempts != DEFAULT.max_attempts
     custom_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
@@ -109,6 +115,10 @@ def with_retention(policy: Policy, rules: QueueRules) -> Policy:
     """Fill in the queue's current retention wherever the job does not set its own."""
     return replace(
         policy,
-        retain_completed_ms=rules.completed_ms if policy.retain_completed_ms is None else policy.retain_completed_ms,
-        retain_failed_ms=rules.failed_ms if policy.retain_failed_ms is None else policy.retain_failed_ms,
+        retain_completed_ms=rules.completed_ms
+        if policy.retain_completed_ms is None
+        else policy.retain_completed_ms,
+        retain_failed_ms=rules.failed_ms
+        if policy.retain_failed_ms is None
+        else policy.retain_failed_ms,
     )

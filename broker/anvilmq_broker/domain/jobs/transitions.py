@@ -14,7 +14,13 @@ from anvilmq_broker.domain.jobs.job import (
 )
 from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
 from anvilmq_broker.domain.messages.jobs import AttemptRecord
-from anvilmq_broker.domain.state import TRANSITIONS, AttemptOutcome, FinishReason, SettleOutcome, State
+from anvilmq_broker.domain.state import (
+    TRANSITIONS,
+    AttemptOutcome,
+    FinishReason,
+    SettleOutcome,
+    State,
+)
 
 
 def end_attempt(
@@ -36,7 +42,9 @@ def end_attempt(
     )
     if item is not None:
         after = replace(after, last_state=after.state)
-    end = AttemptEnd(record, before.token or "", item.outcome if item else 0, after.state if item else 0)
+    end = AttemptEnd(
+        record, before.token or "", item.outcome if item else 0, after.state if item else 0
+    )
     return Change(before, after, event, attempt_end=end, attempt_outcome=outcome)
 
 
@@ -56,7 +64,9 @@ def stop_cancelled(job: Job, context: Context) -> Job:
     """Finish a job that was cancelled, or queue it so that its handler can compensate (rule 10.10)."""
     if not job.compensates:
         return finish(job, State.CANCELLED, cancel_reason(job), context.now_ms)
-    fresh = replace(job, cancel_requested=False, compensating=True, attempt=0, stalled=0, past_starts=job.starts)
+    fresh = replace(
+        job, cancel_requested=False, compensating=True, attempt=0, stalled=0, past_starts=job.starts
+    )
     return requeue(fresh, 0, context)
 
 
@@ -72,13 +82,19 @@ def requeue_at_front(job: Job, context: Context) -> Job:
     if job.pending:
         return _wait_for_children(job, context.now_ms)
     return _drop_lease(
-        job, State.WAITING, run_at_ms=context.now_ms, ready_at_ms=FRONT_READY_AT, ready_seq=context.front()
+        job,
+        State.WAITING,
+        run_at_ms=context.now_ms,
+        ready_at_ms=FRONT_READY_AT,
+        ready_seq=context.front(),
     )
 
 
 def _wait_for_children(job: Job, due_ms: int) -> Job:
     """Keep the job out of the ready queue until its children finish and `due_ms` has passed."""
-    return _drop_lease(job, State.WAITING_CHILDREN, run_at_ms=due_ms, ready_at_ms=None, ready_seq=None)
+    return _drop_lease(
+        job, State.WAITING_CHILDREN, run_at_ms=due_ms, ready_at_ms=None, ready_seq=None
+    )
 
 
 def park(job: Job, until_ms: int) -> Job:

@@ -133,7 +133,9 @@ def size(record: JobRecord) -> int:
         _ROW_BYTES
         + sum(map(len, (record.data, record.result, record.progress_json, record.finish_message)))
         + sum(
-            len(key) + len(text) for mapping in (record.headers, record.labels) for key, text in (mapping or {}).items()
+            len(key) + len(text)
+            for mapping in (record.headers, record.labels)
+            for key, text in (mapping or {}).items()
         )
         + sum(len(error.message) + len(error.stack) + len(error.details_json) for error in errors)
     )
@@ -170,7 +172,11 @@ def running(job: Job) -> list[AttemptRecord]:
 
 
 def wait(
-    job: Job, past_attempts: Sequence[AttemptRecord], ahead: int, now_ms: int, child: Job | None = None
+    job: Job,
+    past_attempts: Sequence[AttemptRecord],
+    ahead: int,
+    now_ms: int,
+    child: Job | None = None,
 ) -> Wait | None:
     """Explain why a job is not running, or return None if it is active or finished (rule 1.1).
 

@@ -40,7 +40,8 @@ class History(Value, frozen=True):
 class NewJob(Value, frozen=True, gc=False):
     """A job to add, which the gateway has already validated.
 
-    Schedulers, templates and deferred tasks store this struct, so a new field must come last and have a default.
+    Schedulers, templates and deferred tasks store this struct, so a new field must come last and
+    have a default.
 
     Attributes:
         content_type: An empty string means application/json.
@@ -48,8 +49,8 @@ class NewJob(Value, frozen=True, gc=False):
         expires_after_ms: Mutually exclusive with `expires_at_ms`.
         key: The idempotency key.
         singleton: Whether the key is released as soon as the job finishes.
-        digest: SHA-256 of the request, followed by the client's call digest if it sent one. It is empty for a singleton
-            or a job without a key.
+        digest: SHA-256 of the request, followed by the client's call digest if it sent one. It is
+            empty for a singleton or a job without a key.
         key_only: Whether the job repeats any request with its key, regardless of the digest.
     """
 
@@ -103,8 +104,8 @@ class AddJobs(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
     Attributes:
         atomic: Whether one invalid item rejects the whole batch.
-        seq: The producer's sequence number. Repeating the latest one returns the stored result and writes nothing. A
-            rejected batch does not consume its number.
+        seq: The producer's sequence number. Repeating the latest one returns the stored result and
+            writes nothing. A rejected batch does not consume its number.
     """
 
     jobs: list[NewJob]
@@ -117,9 +118,11 @@ class AddedJobs(msgspec.Struct, frozen=True, array_like=True, tag=101):
     """The result of AddJobs.
 
     Attributes:
-        first_number: New jobs are numbered consecutively from here, skipping duplicate and rejected items.
+        first_number: New jobs are numbered consecutively from here, skipping duplicate and rejected
+            items.
         states: The state of each new job, one byte per job. It is empty in a replayed result.
-        replaced: The jobs that deduplication deleted, by the index of the job that took their place.
+        replaced: The jobs that deduplication deleted, by the index of the job that took their
+            place.
     """
 
     first_number: int

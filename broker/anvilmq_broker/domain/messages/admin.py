@@ -14,7 +14,8 @@ from anvilmq_broker.domain.state import State
 class UpdateJob(msgspec.Struct, frozen=True, array_like=True, tag=400):
     """Edit an unfinished job. Fields left as None are unchanged. Editing an active job requires its lease token.
 
-    Returns EditedJob, or rejects with JOB_NOT_FOUND, JOB_STATE, LEASE_LOST, REVISION_MISMATCH or INVALID_FIELD.
+    Returns EditedJob, or rejects with JOB_NOT_FOUND, JOB_STATE, LEASE_LOST, REVISION_MISMATCH or
+    INVALID_FIELD.
     """
 
     ref: JobRef
@@ -75,7 +76,8 @@ class BulkCursor(Value, frozen=True):
 
     Attributes:
         after: Number of the last job that was examined.
-        last: Number of the last job to examine. Leaving out newer jobs ensures that the action terminates.
+        last: Number of the last job to examine. Leaving out newer jobs ensures that the action
+            terminates.
         started_ms: Time of the first batch.
         verified: Whether OBLITERATE has finished checking that it can delete every job.
     """
@@ -89,22 +91,25 @@ class BulkCursor(Value, frozen=True):
 class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     """Apply an action to at most `limit` matching jobs, oldest first. The store may process fewer to bound its work.
 
-    Returns BulkResult. The three queue actions can reject with QUEUE_NOT_FOUND, and OBLITERATE can also reject with
-    JOB_ACTIVE, OWNED_BY_CRD or SCOPE_MISSING.
+    Returns BulkResult. The three queue actions can reject with QUEUE_NOT_FOUND, and OBLITERATE can
+    also reject with JOB_ACTIVE, OWNED_BY_CRD or SCOPE_MISSING.
 
     Attributes:
         cursor: The `next` of the previous batch.
         reason: The reason for a cancellation.
-        force: Whether to delete jobs that are active or that a workflow needs, to cancel without compensation, or to
-            promote sleeping handlers.
+        force: Whether to delete jobs that are active or that a workflow needs, to cancel without
+            compensation, or to promote sleeping handlers.
         older_than_ms: The minimum age for CLEAN.
         include_started: Whether DRAIN also removes jobs that have started before.
-        remove_parents: Whether to also remove the parents in the queue that would otherwise become runnable.
+        remove_parents: Whether to also remove the parents in the queue that would otherwise become
+            runnable.
         remove_schedulers: Whether OBLITERATE also deletes the queue's schedulers.
         include_ids: Whether to list the removed jobs in the result.
         failed_in: If set, REDRIVE applies only to the follow-up jobs of failures in this queue.
-        keep_for_parent: Whether to put off removing the children whose outcomes their parents may still read.
-        skip_compensated: Whether RETRY and REDRIVE skip the jobs that would resume compensated work (rule 10.6).
+        keep_for_parent: Whether to put off removing the children whose outcomes their parents may
+            still read.
+        skip_compensated: Whether RETRY and REDRIVE skip the jobs that would resume compensated work
+            (rule 10.6).
     """
 
     action: BulkAction
@@ -130,14 +135,17 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     """The result of a BulkBatch.
 
     Attributes:
-        changed: Number of changed jobs, including descendants. In a dry run, it is the number of matches.
+        changed: Number of changed jobs, including descendants. In a dry run, it is the number of
+            matches.
         signalled: Number of active jobs whose workers were asked to stop.
         skipped: Number of matching jobs that were left unchanged.
         skip_reasons: One example message for each error reason that caused a job to be skipped.
         next: The position to continue from, or None if the action is complete.
-        ids: The custom ID, or else the job ID, of each match that was removed, if they were requested. For RETRY and
-            REDRIVE, the IDs of the failed jobs that were skipped because of `skip_compensated`.
-        handled: In a dry run of RETRY or REDRIVE, the IDs of the failed jobs whose workflows have handled the failure.
+        ids: The custom ID, or else the job ID, of each match that was removed, if they were
+            requested. For RETRY and REDRIVE, the IDs of the failed jobs that were skipped because
+            of `skip_compensated`.
+        handled: In a dry run of RETRY or REDRIVE, the IDs of the failed jobs whose workflows have
+            handled the failure.
         warnings: The distinct warnings of the retries.
         flows: The flows whose jobs were changed, for the audit log.
     """

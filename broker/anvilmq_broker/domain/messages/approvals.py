@@ -70,7 +70,8 @@ class StepData(Value, frozen=True):
 class Approval(Value, frozen=True):
     """A waiting step and its flow's root, with the results of its dependencies and the payloads of its dependents.
 
-    `path` leads from the root to the step, and `item` is the value of the innermost item of a loop on that path.
+    `path` leads from the root to the step, and `item` is the value of the innermost item of a loop
+    on that path.
     """
 
     step: JobRecord

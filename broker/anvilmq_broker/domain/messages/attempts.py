@@ -75,7 +75,8 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     Attributes:
         wait_ms: How long the engine waits for a job to become available.
-        claim_id: Repeating an ID returns the same jobs to the same worker while any of their leases is valid.
+        claim_id: Repeating an ID returns the same jobs to the same worker while any of their leases
+            is valid.
     """
 
     worker: WorkerIdentity
@@ -135,7 +136,8 @@ class Settle(msgspec.Struct, frozen=True, array_like=True, tag=3):
     Repeating a token with the same outcome returns the original result.
 
     Attributes:
-        patient: Whether the engine can delay the commit briefly to batch it, because the caller is not waiting.
+        patient: Whether the engine can delay the commit briefly to batch it, because the caller is
+            not waiting.
         retention: By terminal state, the retention for jobs that set none.
     """
 
@@ -186,8 +188,9 @@ class LogLine(Value, frozen=True):
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Save progress and up to 1,000 log lines for a running attempt. Returns Done, or rejects with LEASE_LOST.
 
-    If `progress_json` is None, the stored progress is unchanged. If the lease has no token, the job can be in any state.
-    `blocked` is a reason and a message. An empty reason clears the earlier one.
+    If `progress_json` is None, the stored progress is unchanged. If the lease has no token, the job
+    can be in any state. `blocked` is a reason and a message. An empty reason clears the earlier
+    one.
     """
 
     lease: LeaseRef

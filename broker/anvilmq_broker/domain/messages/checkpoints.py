@@ -55,9 +55,11 @@ class Details(Value, frozen=True):
         after_turn: The latest turn that the handler had seen when the step or wait began.
         sequence: The signal or message that a wait received.
         signals: The names that a MESSAGE_WAIT or ANY_WAIT accepts.
-        abandoned: Whether the handler no longer waited for this when it last suspended, or need not reach it again.
+        abandoned: Whether the handler no longer waited for this when it last suspended, or need not
+            reach it again.
         ended_job: Whether this failure ended the job, so that a manual retry discards it.
-        required_after_turn: The turn from which a strict run must reach this before it starts new work (rule 10.13).
+        required_after_turn: The turn from which a strict run must reach this before it starts new
+            work (rule 10.13).
         dated: Whether a sleep ends at an absolute time, which does not move with the clock.
     """
 
@@ -81,10 +83,12 @@ class Checkpoint(Value, frozen=True):
 
     Attributes:
         at_ms: When the value was saved or the wait began.
-        due_at_ms: When a sleep ends or a wait for a signal times out, or 0 if there is no such time.
+        due_at_ms: When a sleep ends or a wait for a signal times out, or 0 if there is no such
+            time.
         signal: The name of a MESSAGE, or of the signal or message that a wait is for.
         child: The job that a CALL added.
-        position: The order of creation, from 0. Signals and messages are numbered separately from the others.
+        position: The order of creation, from 0. Signals and messages are numbered separately from
+            the others.
     """
 
     kind: Kind

@@ -11,8 +11,8 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 class Position(Value, frozen=True):
     """The point in the log that follows the event with this number.
 
-    `at_ms` is that event's commit time, or 0 if it is unknown. Numbers are reused after a backup is restored, and the
-    time tells the two histories apart.
+    `at_ms` is that event's commit time, or 0 if it is unknown. Numbers are reused after a backup is
+    restored, and the time tells the two histories apart.
     """
 
     number: int

@@ -23,7 +23,8 @@ class NewNode(Value, frozen=True, gc=False):
 
     Attributes:
         job: The job. Its digest covers the whole request, even for a singleton.
-        parent: Index of the parent, which must come earlier in the list, or -1 for a top-level node.
+        parent: Index of the parent, which must come earlier in the list, or -1 for a top-level
+            node.
         key: A name that is unique among the node's siblings.
         step: Set on every node of a graph.
     """
@@ -38,8 +39,8 @@ class NewNode(Value, frozen=True, gc=False):
 class AddFlows(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """Add flows atomically, each given as a list of nodes in depth-first order (rules 5.1 and 5.5).
 
-    Returns AddedFlows, or rejects with IDEMPOTENCY_KEY_REUSED, FLOW_TOO_DEEP, FLOW_TOO_LARGE or QUEUE_FULL. A rejection
-    has the flow's index and a field path that starts with "root".
+    Returns AddedFlows, or rejects with IDEMPOTENCY_KEY_REUSED, FLOW_TOO_DEEP, FLOW_TOO_LARGE or
+    QUEUE_FULL. A rejection has the flow's index and a field path that starts with "root".
     """
 
     flows: list[list[NewNode]]
@@ -63,8 +64,9 @@ class FlowKey(Value, frozen=True):
 class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """Attach subtrees to an existing job, which is identified by its key, its lease or its ID (rule 5.5).
 
-    Returns MergedFlow. In addition to the errors of AddFlows, it rejects with FLOW_TARGET_NOT_FOUND,
-    FLOW_TARGET_TERMINAL, FLOW_TARGET_ACTIVE, LEASE_LOST or FLOW_CHILD_EXISTS. Field paths start with "children".
+    Returns MergedFlow. In addition to the errors of AddFlows, it rejects with
+    FLOW_TARGET_NOT_FOUND, FLOW_TARGET_TERMINAL, FLOW_TARGET_ACTIVE, LEASE_LOST or
+    FLOW_CHILD_EXISTS. Field paths start with "children".
     """
 
     nodes: list[NewNode]
@@ -134,7 +136,8 @@ class RetriedFlow(msgspec.Struct, frozen=True, array_like=True, tag=119):
 
     Attributes:
         already_done: The named steps that were already done.
-        other_failed: If steps were marked as done, the paths of the other failed steps, which run again.
+        other_failed: If steps were marked as done, the paths of the other failed steps, which run
+            again.
     """
 
     count: int
@@ -176,8 +179,8 @@ class PlannedRetry(msgspec.Struct, frozen=True, array_like=True, tag=671):
 class GetFlow(msgspec.Struct, frozen=True, array_like=True, tag=61):
     """Get the subtree under a job, or its whole flow if `from_root` is set, up to 1,000 nodes.
 
-    Descendants in unauthorized queues are omitted along with their subtrees. Returns FlowFound, or rejects with
-    JOB_NOT_FOUND or FLOW_NOT_FOUND.
+    Descendants in unauthorized queues are omitted along with their subtrees. Returns FlowFound, or
+    rejects with JOB_NOT_FOUND or FLOW_NOT_FOUND.
     """
 
     ref: JobRef

@@ -37,8 +37,9 @@ class Condition(Value, frozen=True):
     Attributes:
         value: A JSON document that can contain references.
         options: The JSON scalars to compare it with.
-        negated: Whether the value must differ from all of the options. With `parts`, whether one of them is enough.
-            A field of its own would change the hash of every template that has a condition.
+        negated: Whether the value must differ from all of the options. With `parts`, whether one of
+            them is enough. A field of its own would change the hash of every template that has a
+            condition.
         above: If not empty, a JSON document like `value`, whose number the value must exceed.
         below: The same for a number that must exceed the value.
         parts: The comparisons to combine. If there are any, only `negated` also applies.
@@ -64,12 +65,18 @@ class Condition(Value, frozen=True):
     @property
     def comparisons(self) -> dict[str, Condition]:
         """Each comparison, by its field path in the step."""
-        return {f"when.{self.list_name}[{index}]": part for index, part in enumerate(self.parts)} or {"when": self}
+        return {
+            f"when.{self.list_name}[{index}]": part for index, part in enumerate(self.parts)
+        } or {"when": self}
 
     @property
     def documents(self) -> dict[str, bytes]:
         """The fields of a comparison that can contain references, by their names in the API."""
-        fields = {"value_json": self.value, "greater_than_json": self.above, "less_than_json": self.below}
+        fields = {
+            "value_json": self.value,
+            "greater_than_json": self.above,
+            "less_than_json": self.below,
+        }
         return {name: document for name, document in fields.items() if document}
 
 
@@ -111,17 +118,21 @@ class Step(Value, frozen=True):
 
     Attributes:
         depends_on: The steps that must finish first. Compiling adds those in `uses`.
-        for_each: A JSON document that can contain references, and whose value is the array of items.
+        for_each: A JSON document that can contain references, and whose value is the array of
+            items.
         parallelism: Maximum number of items to run at a time, or 0 for no limit.
         timeout_ms: How long to wait for the signal or for the node's own steps, or 0 for no limit.
         uses: The steps whose results this one cannot run without. Compiling sets it.
-        reads: The `Reference.source` of each of its other references to outcomes. Compiling sets it.
+        reads: The `Reference.source` of each of its other references to outcomes. Compiling sets
+            it.
         cleanup: Whether this is one of the `finally` steps of its graph.
         cleanup_steps: The number of `finally` steps among the node's own steps.
         cleanup_timeout_ms: Their time limit, or 0 for the default.
         in_loop: Whether this is an item of a loop over a template.
-        is_tree: Whether the node has expanded a template that is a tree. The tree's root is then its only step.
-        result: If not empty, a JSON document with references to the node's own steps, whose value is its result.
+        is_tree: Whether the node has expanded a template that is a tree. The tree's root is then
+            its only step.
+        result: If not empty, a JSON document with references to the node's own steps, whose value
+            is its result.
         version: For the root of a run, the version of its template that the run requires.
         concurrency: The limit that must leave room for the node before its own steps start.
     """
@@ -158,7 +169,8 @@ class StepInfo(Value, frozen=True):
 
     Attributes:
         queue: The queue of the step's job or items.
-        gate: The job's delay, relative expiry time and LIFO flag, which apply again when its inputs are reset.
+        gate: The job's delay, relative expiry time and LIFO flag, which apply again when its inputs
+            are reset.
     """
 
     kind: StepKind

@@ -12,7 +12,13 @@ from anvilmq_broker.domain.messages.attempts import (
 )
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint
 from anvilmq_broker.domain.messages.common import Blocked, JobRef, Node, Value
-from anvilmq_broker.domain.state import AttemptOutcomeOrZero, FinishReasonOrZero, State, StateOrZero, WaitReason
+from anvilmq_broker.domain.state import (
+    AttemptOutcomeOrZero,
+    FinishReasonOrZero,
+    State,
+    StateOrZero,
+    WaitReason,
+)
 
 
 class CancelJob(msgspec.Struct, frozen=True, array_like=True, tag=8):
@@ -46,8 +52,9 @@ class CancelledJob(msgspec.Struct, frozen=True, array_like=True, tag=108):
 class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
     """Run a finished job again, with at least one attempt (rule 1.5).
 
-    The job waits for its unfinished children. If its parent is still waiting for children, the parent also waits for
-    this job (rule 5.7). With `restart`, its checkpoints and called children are deleted first (rule 10.6).
+    The job waits for its unfinished children. If its parent is still waiting for children, the
+    parent also waits for this job (rule 5.7). With `restart`, its checkpoints and called children
+    are deleted first (rule 10.6).
 
     Returns RetriedJob, or rejects with JOB_NOT_FOUND, JOB_STATE or KEY_HELD.
     """
@@ -95,9 +102,10 @@ class Policy(Value, frozen=True):
     If a retention field is None, the queue's current retention applies.
 
     Attributes:
-        own_max_attempts: Whether the job set its own attempt limit. None means that it did if the limit differs from
-            the default.
-        own_attempt_timeout: Whether the job set its own attempt timeout, with the same meaning for None.
+        own_max_attempts: Whether the job set its own attempt limit. None means that it did if the
+            limit differs from the default.
+        own_attempt_timeout: Whether the job set its own attempt timeout, with the same meaning for
+            None.
     """
 
     max_attempts: int = 3
@@ -136,11 +144,13 @@ class AttemptRecord(Value, frozen=True):
 class Wait(Value, frozen=True):
     """Explains why an unfinished job is not running.
 
-    `holder` is the job that it is waiting for. `holder_state` is set only if that is a finished child that blocks it.
+    `holder` is the job that it is waiting for. `holder_state` is set only if that is a finished
+    child that blocks it.
 
     Attributes:
         running_suspects: For a suspect, the other suspects that are running, by worker (rule 1.14).
-        behind_suspect: Whether `running_suspects` applies to the head of the job's group instead of the job itself.
+        behind_suspect: Whether `running_suspects` applies to the head of the job's group instead of
+            the job itself.
     """
 
     reason: WaitReason
@@ -227,8 +237,10 @@ class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):
 
     Attributes:
         full: Whether to include the payload, result, attempts and policy.
-        wait: Whether to include the reason that the job is not running and, with `full`, its checkpoints.
-        allowed: The caller's queue patterns, which decide whether that reason names the holder of a slot.
+        wait: Whether to include the reason that the job is not running and, with `full`, its
+            checkpoints.
+        allowed: The caller's queue patterns, which decide whether that reason names the holder of a
+            slot.
     """
 
     ref: JobRef
@@ -257,7 +269,8 @@ class JobFilter(Value, frozen=True):
     Attributes:
         states: States as reported to clients, so a delayed job that is due counts as waiting.
         search: A substring of the job's ID, custom ID, name or idempotency key.
-        scheduler: The exact scheduler name. Jobs from a deleted scheduler with that name also match.
+        scheduler: The exact scheduler name. Jobs from a deleted scheduler with that name also
+            match.
     """
 
     queue: str = ""
@@ -290,7 +303,8 @@ class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
     """List up to `limit` jobs by number, scanning at most `scan_limit` rows, or 10,000. Returns JobPage.
 
     Attributes:
-        after_finished_ms: When the job numbered `after` finished, or 0 if it had not. Orders by finish time use it.
+        after_finished_ms: When the job numbered `after` finished, or 0 if it had not. Orders by
+            finish time use it.
         group_errors: Summarize retrying and failed jobs instead of listing jobs.
         skip: Number of matching jobs to leave out at the start of the page.
     """

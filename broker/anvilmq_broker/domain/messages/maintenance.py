@@ -46,8 +46,9 @@ class Trim(msgspec.Struct, frozen=True, array_like=True, tag=1_101):
 class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """Delete rows that are past their retention (rule 1.12). Returns Pruned.
 
-    `limit` applies separately to each kind of row, so that a backlog of one kind does not delay the others. With
-    `free_space`, the oldest completed jobs that have only the default retention are also deleted if space is low.
+    `limit` applies separately to each kind of row, so that a backlog of one kind does not delay the
+    others. With `free_space`, the oldest completed jobs that have only the default retention are
+    also deleted if space is low.
     """
 
     limit: int = 500

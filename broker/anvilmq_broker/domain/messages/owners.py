@@ -49,7 +49,8 @@ class RunHealth(Value, frozen=True):
 
     Attributes:
         waiting_queues: Queues in which the last run has a job that is due.
-        unserved_queue: The first of those queues that has no worker. The engine sets this in query results.
+        unserved_queue: The first of those queues that has no worker. The engine sets this in query
+            results.
     """
 
     last_result: StateOrZero = 0
@@ -95,8 +96,8 @@ class DefinitionRecord(Value, frozen=True):
 class ListDefinitions(msgspec.Struct, frozen=True, array_like=True, tag=60):
     """List owned definitions, so that the operator can compare them with their resources. Returns DefinitionPage.
 
-    Results are ordered by the owner's kind, namespace and name, and then by the definition's type and name. Filters
-    match exactly.
+    Results are ordered by the owner's kind, namespace and name, and then by the definition's type
+    and name. Filters match exactly.
     """
 
     namespace: str = ""

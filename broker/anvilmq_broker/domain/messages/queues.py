@@ -36,12 +36,14 @@ class QueueControls(Value, frozen=True):
 
     Attributes:
         paused_at_ms: When the queue was paused manually.
-        declared_pause_at_ms: When a manifest paused the queue. The two pauses are separate, so that applying a manifest
-            never ends a manual pause.
+        declared_pause_at_ms: When a manifest paused the queue. The two pauses are separate, so that
+            applying a manifest never ends a manual pause.
         rate_level: The level of the token bucket at `rate_at_ms`.
         limited_until_ms: The end of a temporary limit that was set with RateLimitFor.
-        obliterated: Whether the queue is hidden while it has no jobs. Its row is kept, so that its ID is not reused.
-        recent_starts: The starts that count towards strict limits, with one entry for each window length.
+        obliterated: Whether the queue is hidden while it has no jobs. Its row is kept, so that its
+            ID is not reused.
+        recent_starts: The starts that count towards strict limits, with one entry for each window
+            length.
         worker_limits: The rate limits that connected workers declare. They are not stored.
     """
 
@@ -90,7 +92,8 @@ class QueueRecord(Value, frozen=True):
 
     Attributes:
         counts: Number of jobs in each state.
-        totals: Number of jobs added, completed and failed since the engine started, if the queue has its own metrics.
+        totals: Number of jobs added, completed and failed since the engine started, if the queue
+            has its own metrics.
     """
 
     name: str
@@ -115,7 +118,8 @@ class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
     """Change the settings named in `fields`, and pause or resume the queue if `paused` is set. Returns QueueChanged.
 
     Attributes:
-        dead_letter_queues: Patterns of the other queues to which the caller may send follow-up jobs, or None for all.
+        dead_letter_queues: Patterns of the other queues to which the caller may send follow-up
+            jobs, or None for all.
     """
 
     queue: str

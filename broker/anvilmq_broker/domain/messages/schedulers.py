@@ -31,8 +31,8 @@ class FlowTarget(Value, frozen=True):
 class SchedulerSpec(Value, frozen=True):
     """A scheduler's specification, which the gateway has already validated.
 
-    It has either `cron` with `time_zone`, or `every_ms` with `offset_ms`. It runs either `job` or `flow`. If
-    `suspended` is None, an upsert keeps the stored value.
+    It has either `cron` with `time_zone`, or `every_ms` with `offset_ms`. It runs either `job` or
+    `flow`. If `suspended` is None, an upsert keeps the stored value.
     """
 
     cron: str = ""
@@ -145,8 +145,8 @@ class SuspendScheduler(msgspec.Struct, frozen=True, array_like=True, tag=13):
 class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """Start a run now, ignoring suspension, the run limit and the concurrency policy.
 
-    Repeating a `run_key` within 24 hours returns the same run. Returns TriggeredScheduler, or rejects with
-    SCHEDULER_NOT_FOUND or an error from adding the job, such as QUEUE_FULL.
+    Repeating a `run_key` within 24 hours returns the same run. Returns TriggeredScheduler, or
+    rejects with SCHEDULER_NOT_FOUND or an error from adding the job, such as QUEUE_FULL.
 
     Attributes:
         tick_at_ms: The past time to backfill (rule 6.11), or 0 for an ordinary manual run.
@@ -207,8 +207,8 @@ class GetScheduler(msgspec.Struct, frozen=True, array_like=True, tag=58):
 class ListSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=59):
     """List the schedulers that match every filter, in code point order of their names. Returns SchedulerPage.
 
-    `name_prefix` is literal, and the other filters match exactly. A page ends at `limit` results, 10,000 scanned rows
-    or 3 MiB of job data, so it can be empty even when more pages follow.
+    `name_prefix` is literal, and the other filters match exactly. A page ends at `limit` results,
+    10,000 scanned rows or 3 MiB of job data, so it can be empty even when more pages follow.
     """
 
     name_prefix: str = ""

@@ -114,11 +114,12 @@ class DeletedTemplate(msgspec.Struct, frozen=True, array_like=True, tag=122):
 class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
     """Render a template and add the resulting flow.
 
-    Returns RanTemplate. In addition to the errors of AddFlows, it rejects with TEMPLATE_NOT_FOUND, PARAMETER_INVALID or
-    REVISION_MISMATCH.
+    Returns RanTemplate. In addition to the errors of AddFlows, it rejects with TEMPLATE_NOT_FOUND,
+    PARAMETER_INVALID or REVISION_MISMATCH.
 
     Attributes:
-        run_key: Repeating a key with the same parameters returns the same flow, even if the template has changed.
+        run_key: Repeating a key with the same parameters returns the same flow, even if the
+            template has changed.
         headers: Headers for every node. A node's own headers take precedence.
         dry_run: Whether to render and validate without adding the flow.
         expected_spec_hash: If set, the template's owner must have this spec hash.

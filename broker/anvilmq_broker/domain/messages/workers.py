@@ -1,7 +1,7 @@
 """Messages for worker sessions, and the notices that the engine sends to them.
 
-A session is a worker's streaming connection, and a notice is a one-way message. Credit is the number of jobs that a
-worker has requested and not yet received.
+A session is a worker's streaming connection, and a notice is a one-way message. Credit is the
+number of jobs that a worker has requested and not yet received.
 """
 
 from __future__ import annotations

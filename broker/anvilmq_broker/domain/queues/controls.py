@@ -9,7 +9,13 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import ownership, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import PolicyPatch
-from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueControls, QueueSettings, ResetQueue, UpdateQueue
+from anvilmq_broker.domain.messages.queues import (
+    ApplyQueue,
+    QueueControls,
+    QueueSettings,
+    ResetQueue,
+    UpdateQueue,
+)
 from anvilmq_broker.domain.queues import dead_letters, retention, throttling
 
 DEFAULT: Final = QueueControls()
@@ -24,7 +30,9 @@ def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueCo
         return rejections.owned_by_crd(command.queue, current.owner, "edit", "queue")
     changes = {field: getattr(command.settings, field) for field in command.fields}
     updated = _with_settings(current, replace(current.settings, **changes))
-    if rejection := dead_letters.check(command.queue, updated.settings) or dead_letters.check_access(
+    if rejection := dead_letters.check(
+        command.queue, updated.settings
+    ) or dead_letters.check_access(
         command.queue, current.settings, updated.settings, command.dead_letter_queues
     ):
         return rejection
@@ -37,21 +45,32 @@ def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueCo
 
 def pause(current: QueueControls, reason: str, now_ms: int) -> QueueControls:
     """Pause a queue manually. Pausing it again can only change the reason."""
-    return replace(current, paused_at_ms=current.paused_at_ms or now_ms, pause_reason=reason or current.pause_reason)
+    return replace(
+        current,
+        paused_at_ms=current.paused_at_ms or now_ms,
+        pause_reason=reason or current.pause_reason,
+    )
 
 
 def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueControls | Rejection:
     """Replace everything that a manifest declares. Manual pauses and temporary limits stay in effect."""
     if rejection := dead_letters.check(command.queue, command.settings):
         return rejection
-    # Adding a job creates its queue, so an existing queue needs `adopt` only if its settings would be lost.
+    # Adding a job creates its queue, so an existing queue needs `adopt` only if its settings would
+    # be lost.
     adopt = command.adopt or current.settings in (DEFAULT.settings, command.settings)
     if command.owner and not current.owner and not adopt:
         return rejections.queue_has_settings(command.queue)
-    if rejection := ownership.check_upsert("queue", command.queue, current.owner, command.owner, adopt=adopt):
+    if rejection := ownership.check_upsert(
+        "queue", command.queue, current.owner, command.owner, adopt=adopt
+    ):
         return replace(rejection, field="queue") if rejection.field else rejection
     paused_at_ms = (current.declared_pause_at_ms or now_ms) if command.paused else None
-    return replace(_with_settings(current, command.settings), owner=command.owner, declared_pause_at_ms=paused_at_ms)
+    return replace(
+        _with_settings(current, command.settings),
+        owner=command.owner,
+        declared_pause_at_ms=paused_at_ms,
+    )
 
 
 def reset(current: QueueControls, command: ResetQueue) -> QueueControls | Rejection:
@@ -71,7 +90,10 @@ def job_defaults(settings: QueueSettings) -> PolicyPatch | None:
 
 def retention_rules(settings: QueueSettings) -> retention.QueueRules:
     """Return the retention for jobs that do not set their own."""
-    completed_ms, failed_ms = settings.defaults.retain_completed_ms, settings.defaults.retain_failed_ms
+    completed_ms, failed_ms = (
+        settings.defaults.retain_completed_ms,
+        settings.defaults.retain_failed_ms,
+    )
     return retention.QueueRules(
         settings.max_completed,
         settings.max_failed,
@@ -85,4 +107,10 @@ def _with_settings(current: QueueControls, settings: QueueSettings) -> QueueCont
         return replace(current, settings=settings)
     # A new token bucket starts full, but a strict limit counts the tokens that were in use.
     recent = throttling.starts_in_bucket(current) if settings.rate_limit.strict else ()
-    return replace(current, settings=settings, rate_level=0, rate_at_ms=0, recent_starts=current.recent_starts + recent)
+    return replace(
+        current,
+        settings=settings,
+        rate_level=0,
+        rate_at_ms=0,
+        recent_starts=current.recent_starts + recent,
+    )

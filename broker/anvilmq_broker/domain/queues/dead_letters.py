@@ -51,14 +51,20 @@ def applies(job: Job, settings: QueueSettings) -> bool:
     """Return whether the queue adds a follow-up job for a job that has finished in this way."""
     if job.is_jobless or not (settings.dead_letter_queue or settings.dead_letter_job):
         return False
-    return job.state is State.FAILED or (settings.dead_letter_expired and job.finish_reason == FinishReason.EXPIRED)
+    return job.state is State.FAILED or (
+        settings.dead_letter_expired and job.finish_reason == FinishReason.EXPIRED
+    )
 
 
 def check(queue: str, settings: QueueSettings) -> Rejection | None:
     """Reject incomplete settings, and those whose follow-up job would be a copy of the failed job in the same queue."""
-    if settings.dead_letter_expired and not (settings.dead_letter_queue or settings.dead_letter_job):
+    if settings.dead_letter_expired and not (
+        settings.dead_letter_queue or settings.dead_letter_job
+    ):
         field = "config.dead_letter_expired"
-        problem = "has no effect without a dead-letter queue or job; name one, or turn this setting off"
+        problem = (
+            "has no effect without a dead-letter queue or job; name one, or turn this setting off"
+        )
         return Rejection("INVALID_FIELD", f"{field}: {problem}", field)
     if settings.dead_letter_queue != queue or settings.dead_letter_job:
         return None
@@ -72,7 +78,11 @@ def check_access(
 ) -> Rejection | None:
     """Reject a change to the jobs that another queue receives, unless the caller may send jobs to that queue."""
     target = after.dead_letter_queue
-    if target in ("", queue) or _route(before) == _route(after) or queue_scope.allowed(target, allowed):
+    if (
+        target in ("", queue)
+        or _route(before) == _route(after)
+        or queue_scope.allowed(target, allowed)
+    ):
         return None
     return rejections.queue_not_authorized(target)
 
@@ -81,7 +91,9 @@ def _route(settings: QueueSettings) -> tuple[str, str, bool]:
     return settings.dead_letter_queue, settings.dead_letter_job, settings.dead_letter_expired
 
 
-def follow_up(failed: Job, body: Body, chain: Chain | None, settings: QueueSettings) -> tuple[NewJob, Chain] | None:
+def follow_up(
+    failed: Job, body: Body, chain: Chain | None, settings: QueueSettings
+) -> tuple[NewJob, Chain] | None:
     """Return the job to add for a failed job, and its chain. `chain` is None unless that is a follow-up job itself.
 
     A chain never returns to a queue, so queues cannot pass a job around forever.
@@ -129,7 +141,11 @@ def failed_ref(letter: Body, chain: Chain) -> JobRef | None:
 
 def restore(letter: Body, failed: FailedJob) -> NewJob:
     """Rebuild a failed job from its follow-up job."""
-    headers = {name: value for name, value in (letter.headers or {}).items() if not name.startswith(_HEADER_PREFIX)}
+    headers = {
+        name: value
+        for name, value in (letter.headers or {}).items()
+        if not name.startswith(_HEADER_PREFIX)
+    }
     return msgspec.structs.replace(
         failed.options,
         data=letter.data,

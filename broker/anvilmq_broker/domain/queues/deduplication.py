@@ -1,7 +1,7 @@
 """Decides what happens to jobs that share a deduplication ID (rule 2.3).
 
-A reservation records the job that holds an ID. In keep-last mode, it can also name one pending job. That job is the
-*successor*, and it stays out of the ready queue until the holder finishes.
+A reservation records the job that holds an ID. In keep-last mode, it can also name one pending job.
+That job is the *successor*, and it stays out of the ready queue until the holder finishes.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def reserve(option: Deduplication, job: JobRef, now_ms: int) -> Reservation:
-    return Reservation(option.mode, job, option.ttl_ms, now_ms + option.ttl_ms if option.ttl_ms else 0)
+    return Reservation(
+        option.mode, job, option.ttl_ms, now_ms + option.ttl_ms if option.ttl_ms else 0
+    )
 
 
 def decide(
@@ -38,19 +40,22 @@ def decide(
 ) -> Decision:
     """Decide whether a new job is added, dropped as a duplicate, or replaces an earlier job.
 
-    `current` is the deduplication ID's unexpired reservation. `holder` is the job that holds it, if that job still
-    exists.
+    `current` is the deduplication ID's unexpired reservation. `holder` is the job that holds it, if
+    that job still exists.
     """
     fresh = reserve(option, new, now_ms)
     if current is None:
         return Decision(fresh)
     if option.mode is not current.mode or option.mode in (Mode.SIMPLE, Mode.THROTTLE):
         return Decision(current, duplicate=True)
-    # Never replace a job that has started or has children, because it may already have caused side effects.
+    # Never replace a job that has started or has children, because it may already have caused side
+    # effects.
     untouched = holder if holder is not None and not holder.starts and holder.flow is None else None
     if option.mode is Mode.DEBOUNCE:
         # Never drop the add, because an earlier job cannot process its payload.
-        return Decision(fresh, replaces=current.holder if untouched and not untouched.terminal else None)
+        return Decision(
+            fresh, replaces=current.holder if untouched and not untouched.terminal else None
+        )
     if untouched and current.pending is None:
         return Decision(fresh, replaces=current.holder)
     return Decision(replace(current, pending=new), replaces=current.pending)
@@ -75,13 +80,17 @@ def make_successor(job: Job) -> Job:
 def keep_as_successor(change: Change) -> Change:
     """Keep a job that is waiting for its deduplication ID out of the ready queue after an edit or a promotion."""
     job = change.job
-    return replace(change, job=replace(job, successor=False) if job.terminal else make_successor(job))
+    return replace(
+        change, job=replace(job, successor=False) if job.terminal else make_successor(job)
+    )
 
 
 def promote_successor(job: Job, now_ms: int) -> Job:
     """Queue a job that was waiting for its deduplication ID. Any remaining delay still applies."""
     ready_at = max(job.run_at_ms, now_ms) if job.state is State.DELAYED else now_ms
-    return replace(job, successor=False, run_at_ms=ready_at, ready_at_ms=ready_at, ready_seq=job.number)
+    return replace(
+        job, successor=False, run_at_ms=ready_at, ready_at_ms=ready_at, ready_seq=job.number
+    )
 
 
 def not_found(queue: str, deduplication_id: str) -> Rejection:

@@ -1,7 +1,7 @@
 """The rules that decide whether and when a group's next job may start (rules 3.1 to 3.7).
 
-A group's head is its first waiting or delayed job, by order key and then by arrival. Only the head can be in the ready
-queue, so a claim never examines a blocked group.
+A group's head is its first waiting or delayed job, by order key and then by arrival. Only the head
+can be in the ready queue, so a claim never examines a blocked group.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ class GroupState(IntEnum):
     HALTED = 6
 
 
-BLOCKED: Final = frozenset({GroupState.BUSY, GroupState.DELAYED, GroupState.PAUSED, GroupState.HALTED})
+BLOCKED: Final = frozenset(
+    {GroupState.BUSY, GroupState.DELAYED, GroupState.PAUSED, GroupState.HALTED}
+)
 
 
 def due_at(settings: QueueSettings, run_at: int, order_key: int) -> int:
@@ -43,9 +45,11 @@ class Group(msgspec.Struct, gc=False):
     """A group's stored row, together with facts derived from its jobs.
 
     Attributes:
-        queued: Number of the member that is in the ready queue, at position `queued_at` and `queued_seq`.
+        queued: Number of the member that is in the ready queue, at position `queued_at` and
+            `queued_seq`.
         members: Number of unfinished jobs.
-        served_at: Together with `served_seq`, the back of the ready queue when the group last started a job.
+        served_at: Together with `served_seq`, the back of the ready queue when the group last
+            started a job.
         own_concurrency: Overrides the queue's setting, as `rate_max` and `rate_window_ms` do.
         rate_level: Together with `rate_at`, the state of the token bucket.
     """
@@ -78,7 +82,11 @@ class Group(msgspec.Struct, gc=False):
 
     @property
     def rate_limit(self) -> RateLimit:
-        return RateLimit(self.rate_max, self.rate_window_ms or 0) if self.rate_max else self.settings.group_rate_limit
+        return (
+            RateLimit(self.rate_max, self.rate_window_ms or 0)
+            if self.rate_max
+            else self.settings.group_rate_limit
+        )
 
     def due_at(self, run_at: int, order_key: int) -> int:
         return due_at(self.settings, run_at, order_key)
@@ -98,13 +106,19 @@ class Group(msgspec.Struct, gc=False):
     def expires_at(self) -> int:
         """Return when an empty group can be forgotten without resetting a rate limit."""
         limit = self.rate_limit
-        return max(self.limited_until or 0, limit.refilled_at(self.rate_level, self.rate_at) if limit.max else 0)
+        return max(
+            self.limited_until or 0,
+            limit.refilled_at(self.rate_level, self.rate_at) if limit.max else 0,
+        )
 
     def record_starts(self, count: int, now_ms: int, seq: int) -> None:
         """Use rate limit tokens and move the group to the back of the ready queue (rule 3.4)."""
         self.served_at, self.served_seq = now_ms, seq
         if (limit := self.rate_limit).max:
-            self.rate_level, self.rate_at = limit.level_after(self.rate_level, self.rate_at, now_ms, count), now_ms
+            self.rate_level, self.rate_at = (
+                limit.level_after(self.rate_level, self.rate_at, now_ms, count),
+                now_ms,
+            )
 
     def evaluate(self, now_ms: int) -> tuple[GroupState, tuple[int, int] | None]:
         """Return the group's state, and the position that its next job must have in the ready queue, if any."""
@@ -117,6 +131,8 @@ class Group(msgspec.Struct, gc=False):
             return GroupState.NO_BACKLOG if exists else GroupState.EMPTY, None
         if self.active >= self.concurrency:
             return GroupState.BUSY, None
-        start_at = max(self.due_at(self.head_run_at, self.head_order_key), self.rate_limited_until())
+        start_at = max(
+            self.due_at(self.head_run_at, self.head_order_key), self.rate_limited_until()
+        )
         position = max((start_at, self.head), (self.served_at, self.served_seq))
         return GroupState.DELAYED if start_at > now_ms else GroupState.READY, position

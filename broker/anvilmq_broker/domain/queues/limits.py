@@ -21,8 +21,8 @@ class Limits(msgspec.Struct, frozen=True):
         max_flow_depth: Maximum number of levels in a flow.
         max_flow_nodes: Maximum number of jobs in a flow.
         max_payload_bytes: Maximum size of a payload rendered from a template.
-        max_events: Maximum number of events to keep. A commit's events are removed together once its first is over the
-            limit.
+        max_events: Maximum number of events to keep. A commit's events are removed together once
+            its first is over the limit.
     """
 
     max_queue_jobs: int = 0

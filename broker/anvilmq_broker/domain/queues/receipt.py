@@ -54,7 +54,12 @@ def deduplicate(receipt: Receipt, new: NewJob) -> JobRef | Rejection:
 
     A singleton receipt matches any request (rule 2.1).
     """
-    if receipt.singleton or new.key_only or receipt.digest == new.digest or digests_match(receipt.digest, new.digest):
+    if (
+        receipt.singleton
+        or new.key_only
+        or receipt.digest == new.digest
+        or digests_match(receipt.digest, new.digest)
+    ):
         return JobRef(receipt.number, receipt.job_created_ms)
     return reused(receipt, new)
 
@@ -62,8 +67,8 @@ def deduplicate(receipt: Receipt, new: NewJob) -> JobRef | Rejection:
 def reused(receipt: Receipt, new: NewJob, flow: JobRef | None = None) -> Rejection:
     """Reject a key that another job holds. `flow` is the flow that contains that job, if any.
 
-    Flows are never deduplicated (rule 5.5). The rejection reports whether the request was identical, so that a client
-    that is retrying can recognize its own flow.
+    Flows are never deduplicated (rule 5.5). The rejection reports whether the request was
+    identical, so that a client that is retrying can recognize its own flow.
     """
     job_id = ids.encode(receipt.job_created_ms, receipt.number)
     is_root = flow is None or flow.number == receipt.number
@@ -75,7 +80,9 @@ def reused(receipt: Receipt, new: NewJob, flow: JobRef | None = None) -> Rejecti
         f"{_difference(receipt, new)}; use another key, repeat the original request unchanged, or set match_key_only"
     )
     flow_id = ids.encode(flow.created_ms, flow.number) if flow else ""
-    return rejections.key_reused(message, (new.queue, new.name, new.key), job_id, flow_id, same=same)
+    return rejections.key_reused(
+        message, (new.queue, new.name, new.key), job_id, flow_id, same=same
+    )
 
 
 def _difference(receipt: Receipt, new: NewJob) -> str:

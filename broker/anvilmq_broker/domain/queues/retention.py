@@ -23,7 +23,8 @@ FOREVER_MS: Final = 1 << 52
 HISTORY_MS: Final = 3 << 51
 """The retention of the root of a flow that its scheduler keeps by count (rule 6.14). Clients see it as indefinite.
 
-It is far above FOREVER_MS, so that the time at which a finished job expires also identifies such a root.
+It is far above FOREVER_MS, so that the time at which a finished job expires also identifies such a
+root.
 """
 MAX_COUNT: Final = 100_000
 """The largest retention count. Applying a count reads that many index entries."""
@@ -41,8 +42,8 @@ LOG_LINES_KEPT: Final = 1_000
 class QueueRules(msgspec.Struct, frozen=True):
     """A queue's retention for jobs that do not set their own.
 
-    Counts apply to each terminal state, and 0 means no limit. Ages are measured from when the job finished. The
-    settings for failed jobs also apply to cancelled jobs.
+    Counts apply to each terminal state, and 0 means no limit. Ages are measured from when the job
+    finished. The settings for failed jobs also apply to cancelled jobs.
     """
 
     max_completed: int = 10_000

@@ -1,7 +1,7 @@
 """The record of recent starts behind strict rate limits (rule 4.2).
 
-Starts that are close together share one entry, which has the time of the latest. That bounds the record's size. It can
-delay a start by up to 1% of the window, but never allows one too early.
+Starts that are close together share one entry, which has the time of the latest. That bounds the
+record's size. It can delay a start by up to 1% of the window, but never allows one too early.
 """
 
 from __future__ import annotations
@@ -53,7 +53,10 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     def without_start(self, started_ms: int) -> Window:
         """Forget a start that was recorded at this time, if the window still has it."""
         entry = self._entry(started_ms)
-        starts = [(at_ms, jobs - (self._entry(at_ms) == entry and at_ms >= started_ms)) for at_ms, jobs in self.starts]
+        starts = [
+            (at_ms, jobs - (self._entry(at_ms) == entry and at_ms >= started_ms))
+            for at_ms, jobs in self.starts
+        ]
         return Window(self.length_ms, tuple((at_ms, jobs) for at_ms, jobs in starts if jobs))
 
     def rewind(self, back_ms: int) -> Window:

@@ -29,7 +29,9 @@ def allowance(controls: QueueControls, active: int, requested: int, now_ms: int)
     if settings.max_active:
         allowed = min(allowed, settings.max_active - active)
     if _has_bucket(controls):
-        allowed = min(allowed, settings.rate_limit.tokens(controls.rate_level, controls.rate_at_ms, now_ms))
+        allowed = min(
+            allowed, settings.rate_limit.tokens(controls.rate_level, controls.rate_at_ms, now_ms)
+        )
     for limit, window in _strict_limits(controls):
         allowed = min(allowed, max(0, limit - window.count(now_ms)))
     return allowed
@@ -43,7 +45,11 @@ def is_blocked(controls: QueueControls, active: int) -> bool:
 def rate_limited_until(controls: QueueControls, now_ms: int) -> int:
     """Return when the rate limits will allow the next job to start, or 0 if they allow it now."""
     limit = controls.settings.rate_limit
-    next_token_ms = limit.next_token_at(controls.rate_level, controls.rate_at_ms) if _has_bucket(controls) else 0
+    next_token_ms = (
+        limit.next_token_at(controls.rate_level, controls.rate_at_ms)
+        if _has_bucket(controls)
+        else 0
+    )
     strict_ms = [window.next_start_at(starts) for starts, window in _strict_limits(controls)]
     until_ms = max(controls.limited_until_ms, next_token_ms, *strict_ms)
     return until_ms if until_ms > now_ms else 0
@@ -52,12 +58,19 @@ def rate_limited_until(controls: QueueControls, now_ms: int) -> int:
 def spend_tokens(controls: QueueControls, starts: int, now_ms: int) -> QueueControls:
     """Count started jobs against each rate limit."""
     # Keep the windows that are not in use, because the worker that declared one may be restarting.
-    windows = {window.length_ms: window for window in controls.recent_starts if window.count(now_ms)}
-    windows |= {window.length_ms: window.with_starts(starts, now_ms) for _, window in _strict_limits(controls)}
+    windows = {
+        window.length_ms: window for window in controls.recent_starts if window.count(now_ms)
+    }
+    windows |= {
+        window.length_ms: window.with_starts(starts, now_ms)
+        for _, window in _strict_limits(controls)
+    }
     controls = replace(controls, recent_starts=tuple(windows.values()))
     if not _has_bucket(controls):
         return controls
-    level = controls.settings.rate_limit.level_after(controls.rate_level, controls.rate_at_ms, now_ms, starts)
+    level = controls.settings.rate_limit.level_after(
+        controls.rate_level, controls.rate_at_ms, now_ms, starts
+    )
     return replace(controls, rate_level=level, rate_at_ms=now_ms)
 
 
@@ -66,7 +79,9 @@ def refund_start(controls: QueueControls, started_ms: int, now_ms: int) -> Queue
     return replace(
         controls,
         recent_starts=tuple(window.without_start(started_ms) for window in controls.recent_starts),
-        rate_level=controls.settings.rate_limit.level_without(controls.rate_level, started_ms, now_ms),
+        rate_level=controls.settings.rate_limit.level_without(
+            controls.rate_level, started_ms, now_ms
+        ),
     )
 
 
@@ -86,7 +101,11 @@ def is_strict(controls: QueueControls) -> bool:
 def reset_worker_limits(controls: QueueControls) -> QueueControls:
     """Forget the recent starts, except those that the queue's own limit needs."""
     own = controls.settings.rate_limit
-    kept = [window for _, window in _strict_limits(controls) if own.strict and window.length_ms == own.window_ms]
+    kept = [
+        window
+        for _, window in _strict_limits(controls)
+        if own.strict and window.length_ms == own.window_ms
+    ]
     return replace(controls, recent_starts=tuple(kept[:1]))
 
 
@@ -103,7 +122,11 @@ def rewind(controls: QueueControls, back_ms: int) -> QueueControls:
 def explain(wait: Wait, controls: QueueControls, active: int, now_ms: int) -> Wait:
     """Report the queue's restriction as a job's wait reason, unless its current reason takes precedence."""
     if controls.paused and wait.reason in (WaitReason.NEXT, WaitReason.RATE_LIMITED):
-        since_ms = min(at_ms for at_ms in (controls.paused_at_ms, controls.declared_pause_at_ms) if at_ms is not None)
+        since_ms = min(
+            at_ms
+            for at_ms in (controls.paused_at_ms, controls.declared_pause_at_ms)
+            if at_ms is not None
+        )
         return Wait(WaitReason.QUEUE_PAUSED, since_at_ms=since_ms, jobs_ahead=wait.jobs_ahead)
     if wait.reason != WaitReason.NEXT:
         return wait
@@ -118,11 +141,18 @@ def _has_bucket(controls: QueueControls) -> bool:
 
 def _strict_limits(controls: QueueControls) -> list[tuple[int, Window]]:
     """Return the maximum and the recent starts of each strict limit."""
-    limits = [limit for limit in (controls.settings.rate_limit, *controls.worker_limits) if limit.strict]
+    limits = [
+        limit for limit in (controls.settings.rate_limit, *controls.worker_limits) if limit.strict
+    ]
     windows = {window.length_ms: window for window in controls.recent_starts}
-    in_use = {length: windows.pop(length, Window(length)) for length in sorted({limit.window_ms for limit in limits})}
+    in_use = {
+        length: windows.pop(length, Window(length))
+        for length in sorted({limit.window_ms for limit in limits})
+    }
     if windows:
         # The remaining windows belong to limits that have been replaced, whose starts still count.
-        previous = max(windows.values(), key=lambda window: (window.last_start_ms, window.length_ms))
+        previous = max(
+            windows.values(), key=lambda window: (window.last_start_ms, window.length_ms)
+        )
         in_use = {length: window.followed_by(previous) for length, window in in_use.items()}
     return [(limit.max, in_use[limit.window_ms]) for limit in limits]

@@ -1,7 +1,8 @@
 """The token bucket behind rate limits (rule 4.1).
 
-The state is a `level` and the time `at_ms` when it was measured. Each start raises the level by `window_ms`, and it
-falls by `max` per millisecond. A level of 0 therefore means that every token is available, and nothing is rounded.
+The state is a `level` and the time `at_ms` when it was measured. Each start raises the level by
+`window_ms`, and it falls by `max` per millisecond. A level of 0 therefore means that every token is
+available, and nothing is rounded.
 """
 
 from __future__ import annotations
@@ -35,7 +36,9 @@ class RateLimit(msgspec.Struct, frozen=True, array_like=True):
 
     def tokens(self, level: int, at_ms: int, now_ms: int) -> int:
         """Return how many jobs may start at `now_ms`."""
-        return (self.max * self.window_ms - self.level_after(level, at_ms, now_ms, 0)) // self.window_ms
+        return (
+            self.max * self.window_ms - self.level_after(level, at_ms, now_ms, 0)
+        ) // self.window_ms
 
     def next_token_at(self, level: int, at_ms: int) -> int:
         """Return when the next job may start, or 0 if a token was left at `at_ms`."""

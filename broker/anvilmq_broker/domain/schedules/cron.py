@@ -1,11 +1,11 @@
 """Parse cron expressions into the sets of values that they match (rule 6.1).
 
-The syntax is that of a Kubernetes CronJob, plus an optional leading seconds field, `L` for the last day of the month,
-`5L` or `L5` for the last Friday, and `5#2` for the second Friday.
+The syntax is that of a Kubernetes CronJob, plus an optional leading seconds field, `L` for the last
+day of the month, `5L` or `L5` for the last Friday, and `5#2` for the second Friday.
 
-croniter resolves macros, month and weekday names, and nth weekdays. Ranges are expanded here because croniter differs
-from Kubernetes: it reads `48-48` as every minute and `59/5` as `*/5`. It is given one list item at a time because it
-rejects lists such as `1,5#2`.
+croniter resolves macros, month and weekday names, and nth weekdays. Ranges are expanded here
+because croniter differs from Kubernetes: it reads `48-48` as every minute and `59/5` as `*/5`. It
+is given one list item at a time because it rejects lists such as `1,5#2`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ from croniter import croniter
 MAX_BYTES: Final = 128
 _LEAP_YEAR: Final = 2024
 _EVERY_VALUE: Final = re.compile(r"[*?](/0*1)?")
-_RANGE: Final = re.compile(r"(?:[*?]|(?P<first>[0-9]+|[A-Z]+)(?:-(?P<last>[0-9]+|[A-Z]+))?)(?:/(?P<step>[0-9]+))?")
+_RANGE: Final = re.compile(
+    r"(?:[*?]|(?P<first>[0-9]+|[A-Z]+)(?:-(?P<last>[0-9]+|[A-Z]+))?)(?:/(?P<step>[0-9]+))?"
+)
 _NTH_WEEKDAY: Final = re.compile(r"([0-9]|[A-Z]{3})(?:#[0-9]+|L)|L([0-9]|[A-Z]{3})")
 _WILD_HOUR: Final = re.compile(r"[*?]|0+/")
 _AWS_ADVICE: Final = (
@@ -43,16 +45,19 @@ class Invalid(ValueError):
 class Fields(msgspec.Struct, frozen=True):
     """The values that an expression matches. Every tuple is sorted.
 
-    If both the day of the month and the weekday are restricted, a date needs to match only one of them.
+    If both the day of the month and the weekday are restricted, a date needs to match only one of
+    them.
 
     Attributes:
         last_day: Whether the last day of the month matches, in addition to `days`.
         weekdays: Matching weekdays, where 0 is Sunday.
         nth: Maps a weekday to its matching occurrences in a month, where -1 is the last.
-        day_given: Whether the day of the month is restricted, meaning that it is not `*`, `?` or `*/1`.
+        day_given: Whether the day of the month is restricted, meaning that it is not `*`, `?` or
+            `*/1`.
         weekday_given: Whether the weekday is restricted.
-        wild: Whether the hour starts with `*`, `?` or `0/`. Such an expression fires in both passes of an hour that
-            daylight saving time repeats, and does not make up for an hour that it skips (rule 6.4).
+        wild: Whether the hour starts with `*`, `?` or `0/`. Such an expression fires in both passes
+            of an hour that daylight saving time repeats, and does not make up for an hour that it
+            skips (rule 6.4).
     """
 
     seconds: tuple[int, ...]
@@ -92,7 +97,9 @@ class Fields(msgspec.Struct, frozen=True):
                 if weekday in self.weekdays:
                     matching.update(days)
                 else:
-                    matching.update(days[n - 1 if n > 0 else n] for n in self.nth[weekday] if n <= len(days))
+                    matching.update(
+                        days[n - 1 if n > 0 else n] for n in self.nth[weekday] if n <= len(days)
+                    )
         return sorted(matching.intersection(all_days))
 
 
@@ -142,7 +149,9 @@ def parse(text: str) -> Fields:
             days=_expand([item for item in days if item != "L"], _DAY),
             last_day="L" in days,
             months=_expand(months, _MONTH),
-            weekdays=_expand([item for item in weekdays if not _NTH_WEEKDAY.fullmatch(item)], _WEEKDAY),
+            weekdays=_expand(
+                [item for item in weekdays if not _NTH_WEEKDAY.fullmatch(item)], _WEEKDAY
+            ),
             nth=_nth_weekdays(weekdays),
             day_given=not any(map(_EVERY_VALUE.fullmatch, days)),
             weekday_given=not any(map(_EVERY_VALUE.fullmatch, weekdays)),
@@ -170,8 +179,8 @@ def warnings(text: str) -> list[str]:
 def _is_aws_style(text: str) -> bool:
     """Return whether the text looks like an AWS cron expression.
 
-    AWS requires `?` in the third field (day of the month) or the fifth (weekday). AnvilMQ reads those fields as the
-    hour and the month, where `?` is unusual.
+    AWS requires `?` in the third field (day of the month) or the fifth (weekday). AnvilMQ reads
+    those fields as the hour and the month, where `?` is unusual.
     """
     fields = text.split()
     return len(fields) == 6 and "?" in (fields[2], fields[4])
@@ -184,7 +193,9 @@ def _split(text: str) -> list[list[str]]:
         raise Invalid("cron", f"{text!r} must not include a time zone; set time_zone instead")
     fields = _expand_macro(text.strip()) if expression.startswith("@") else expression.split()
     if len(fields) not in (5, 6):
-        hint = "; a year field is not supported, so set end_at_ms instead" if len(fields) == 7 else ""
+        hint = (
+            "; a year field is not supported, so set end_at_ms instead" if len(fields) == 7 else ""
+        )
         raise Invalid(
             "cron",
             f"{text!r} must have 5 fields (minute hour day month weekday) or 6 with seconds first, "
@@ -195,7 +206,9 @@ def _split(text: str) -> list[list[str]]:
 
 def _expand_macro(macro: str) -> list[str]:
     if macro.lower() == "@reboot":
-        raise Invalid("cron", "@reboot is not supported; add a job when your application starts instead")
+        raise Invalid(
+            "cron", "@reboot is not supported; add a job when your application starts instead"
+        )
     try:
         return [str(values[0]) for values in croniter.expand(macro)[0]]
     except ValueError:
@@ -225,7 +238,9 @@ def _range(item: str, field: _Field) -> range:
     if field is _WEEKDAY and last == 0 < first:
         last = 7  # Sunday is both 0 and 7, so SAT-SUN means 6-7.
     if last < first:
-        raise field.invalid(item, f"is a descending range; use {_ascending_equivalent(match, first, last, field)}")
+        raise field.invalid(
+            item, f"is a descending range; use {_ascending_equivalent(match, first, last, field)}"
+        )
     return range(first, last + 1, step)
 
 
@@ -268,7 +283,9 @@ def _resolve_name(name: str, field: _Field) -> int | None:
     if not field.names or len(name) != 3:
         return None
     try:
-        *_, months, weekdays = croniter.expand(f"* * * {name} *" if field is _MONTH else f"* * * * {name}")[0]
+        *_, months, weekdays = croniter.expand(
+            f"* * * {name} *" if field is _MONTH else f"* * * * {name}"
+        )[0]
     except ValueError:
         return None
     return int(months[0] if field is _MONTH else weekdays[0])

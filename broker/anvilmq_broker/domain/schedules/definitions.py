@@ -10,7 +10,11 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.schedulers import SchedulerRecord, SchedulerSpec, UpsertScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    SchedulerRecord,
+    SchedulerSpec,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.ownership import check_upsert, is_stale
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -33,7 +37,9 @@ def upsert(
     if stored is None:
         uid = DRY_RUN_UID if command.dry_run else new_uid()
         return Upserted(UpsertOutcome.CREATED, _create(command, uid, now_ms))
-    rejection = check_upsert("scheduler", stored.name, stored.owner, command.owner, adopt=command.adopt)
+    rejection = check_upsert(
+        "scheduler", stored.name, stored.owner, command.owner, adopt=command.adopt
+    )
     if rejection is not None:
         return rejection
     if is_stale(stored.owner, command.owner):
@@ -42,20 +48,26 @@ def upsert(
     after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
     if (_without_suspension(command.spec), suspended) != (stored.spec, stored.suspended):
         return Upserted(
-            UpsertOutcome.UPDATED, scheduler.edited(after, _without_suspension(command.spec), suspended, now_ms)
+            UpsertOutcome.UPDATED,
+            scheduler.edited(after, _without_suspension(command.spec), suspended, now_ms),
         )
     if stored.next_tick_ms is None and stored.problem_reason:
         # The cause of the problem, such as a missing time zone, may have been fixed.
         recovered = scheduler.edited(after, _without_suspension(command.spec), suspended, now_ms)
         if recovered.next_tick_ms is not None:
             return Upserted(UpsertOutcome.UPDATED, recovered)
-    return Upserted(UpsertOutcome.UPDATED if stored.owner is None and after.owner else UpsertOutcome.UNCHANGED, after)
+    return Upserted(
+        UpsertOutcome.UPDATED if stored.owner is None and after.owner else UpsertOutcome.UNCHANGED,
+        after,
+    )
 
 
 def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Rejection:
     """Suspend or resume a scheduler, returning `stored` if nothing changes. Resuming restarts it from now."""
     if stored.owner is not None:
-        return rejections.owned_by_crd(stored.name, stored.owner, "suspend" if suspended else "resume")
+        return rejections.owned_by_crd(
+            stored.name, stored.owner, "suspend" if suspended else "resume"
+        )
     if stored.suspended == suspended:
         return stored
     return scheduler.edited(stored, stored.spec, suspended, now_ms)
@@ -64,7 +76,9 @@ def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Reje
 def reanchored(stored: Scheduler, now_ms: int) -> Scheduler:
     """Restart the schedule after a large backward clock step, if that makes the next tick earlier (rule 6.4)."""
     after = scheduler.anchored(stored, now_ms)
-    if after.next_tick_ms is None or (stored.next_tick_ms is not None and stored.next_tick_ms <= after.next_tick_ms):
+    if after.next_tick_ms is None or (
+        stored.next_tick_ms is not None and stored.next_tick_ms <= after.next_tick_ms
+    ):
         return stored
     return after
 
@@ -74,7 +88,9 @@ def listed_size(spec: SchedulerSpec) -> int:
     if spec.job is None:
         return len(spec.flow.parameters_json) if spec.flow is not None else 0
     mappings = (spec.job.headers or {}, spec.job.labels or {})
-    return len(spec.job.data) + sum(len(key) + len(text) for mapping in mappings for key, text in mapping.items())
+    return len(spec.job.data) + sum(
+        len(key) + len(text) for mapping in mappings for key, text in mapping.items()
+    )
 
 
 def record(stored: Scheduler, last_state: int) -> SchedulerRecord:

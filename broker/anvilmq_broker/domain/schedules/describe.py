@@ -12,7 +12,9 @@ import msgspec
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import cron, localtime, schedule, scheduler
 
-_MONTHS: Final = "January February March April May June July August September October November December".split()
+_MONTHS: Final = (
+    "January February March April May June July August September October November December".split()
+)
 _WEEKDAYS: Final = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".split()
 _ORDINALS: Final = {1: "1st", 2: "2nd", 3: "3rd", 4: "4th", 5: "5th", -1: "last"}
 _MAX_LISTED_TIMES: Final = 6
@@ -71,7 +73,11 @@ def description(timing: schedule.Schedule) -> str:
     days = _days(timing.fields)
     if not days:
         return f"{time} every day" if is_list else time
-    return f"{time} every day {days}" if is_list and days.startswith(("in ", "from ")) else f"{time}, {days}"
+    return (
+        f"{time} every day {days}"
+        if is_list and days.startswith(("in ", "from "))
+        else f"{time}, {days}"
+    )
 
 
 def _dst_warnings(timing: schedule.Schedule, ticks: Sequence[int]) -> list[str]:
@@ -142,16 +148,24 @@ def _step(values: tuple[int, ...], size: int) -> int:
 
 def _days(fields: cron.Fields) -> str:
     """Describe the matching days. Return an empty string if every day matches."""
-    months = "" if len(fields.months) == 12 else _format_ranges(fields.months, lambda month: _MONTHS[month - 1])
+    months = (
+        ""
+        if len(fields.months) == 12
+        else _format_ranges(fields.months, lambda month: _MONTHS[month - 1])
+    )
     any_day = len(fields.days) == 31 if fields.day_given else not fields.weekday_given
     if any_day or (fields.weekday_given and len(fields.weekdays) == 7):
         return _in_months(months)
     # Write "on day 1 of March", but "every Monday, in March".
-    month_phrase = months if months and not (fields.weekday_given and fields.weekdays) else "the month"
+    month_phrase = (
+        months if months and not (fields.weekday_given and fields.weekdays) else "the month"
+    )
     parts = [_days_of_month(fields, month_phrase)] if fields.day_given else []
     if fields.weekday_given:
         parts.append(f"{'also ' if parts else ''}{_weekdays(fields, month_phrase)}")
-    return " and ".join(parts) + (f", {_in_months(months)}" if months and month_phrase != months else "")
+    return " and ".join(parts) + (
+        f", {_in_months(months)}" if months and month_phrase != months else ""
+    )
 
 
 def _in_months(months: str) -> str:
@@ -161,7 +175,11 @@ def _in_months(months: str) -> str:
 
 
 def _days_of_month(fields: cron.Fields, month_phrase: str) -> str:
-    numbers = f"day{'s' if len(fields.days) > 1 else ''} {_format_ranges(fields.days, str)}" if fields.days else ""
+    numbers = (
+        f"day{'s' if len(fields.days) > 1 else ''} {_format_ranges(fields.days, str)}"
+        if fields.days
+        else ""
+    )
     last = "the last day" if fields.last_day else ""
     return f"on {_join([part for part in (numbers, last) if part])} of {month_phrase}"
 
@@ -190,7 +208,11 @@ def _gap_warning(first: datetime, last: datetime, to: datetime) -> str:
 
 def _fold_warning(day: date, first: str, last: str, wild: bool) -> str:
     times = first if first == last else f"{first} to {last}"
-    effect = "and the schedule fires both times" if wild else "but the schedule fires only the first time"
+    effect = (
+        "and the schedule fires both times"
+        if wild
+        else "but the schedule fires only the first time"
+    )
     return f"On {_date(day)} the clocks repeat {times}, {effect}."
 
 

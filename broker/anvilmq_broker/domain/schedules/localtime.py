@@ -1,7 +1,8 @@
 """Look up time zones and the periods during which their UTC offset is constant.
 
-Zone data comes from the system's IANA database, with the tzdata package as a fallback. The machine's local zone is
-never used. Zones are cached, so the process must restart to see an update to a zone that it has already loaded.
+Zone data comes from the system's IANA database, with the tzdata package as a fallback. The
+machine's local zone is never used. Zones are cached, so the process must restart to see an update
+to a zone that it has already loaded.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ class UnknownZone(ValueError):
 def get_zone(name: str) -> ZoneInfo:
     """Return the zone with this IANA name, or UTC if the name is empty. Raise UnknownZone if it does not exist."""
     name = name or DEFAULT_ZONE
-    # ZoneInfo alone would also accept "posixrules", "right/UTC" and, on some systems, names in the wrong case.
+    # ZoneInfo alone would also accept "posixrules", "right/UTC" and, on some systems, names in the
+    # wrong case.
     if name not in _names():
         raise UnknownZone(name, _nearest(name))
     return _zone(name)
@@ -94,10 +96,15 @@ def _nearest(name: str) -> str:
     if normalized in by_name:
         return by_name[normalized]
     if len(name) <= _LONGEST_ABBREVIATION:
-        # Do not guess from abbreviations. CEST resembles EST and WEST resembles Brazil/West, but they are hours apart.
+        # Do not guess from abbreviations. CEST resembles EST and WEST resembles Brazil/West, but
+        # they are hours apart.
         return ""
     # Suggest only geographic names. Etc/GMT+10 resembles GMT+10 but has the opposite sign.
-    by_name = {folded: zone for folded, zone in by_name.items() if "/" in zone and not zone.startswith("Etc/")}
+    by_name = {
+        folded: zone
+        for folded, zone in by_name.items()
+        if "/" in zone and not zone.startswith("Etc/")
+    }
     by_city = {zone.rpartition("/")[2]: by_name[zone] for zone in by_name}
     if normalized in by_city:
         return by_city[normalized]

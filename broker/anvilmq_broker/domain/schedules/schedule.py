@@ -1,11 +1,13 @@
 """Calculate the ticks (scheduled fire times) of cron, interval and manual schedules (rules 6.1, 6.4 and 6.5).
 
-For cron schedules, time is divided into periods with a constant UTC offset. Ticks within a period are counted
-arithmetically, so the cost depends on the number of days and not on the number of ticks.
+For cron schedules, time is divided into periods with a constant UTC offset. Ticks within a period
+are counted arithmetically, so the cost depends on the number of days and not on the number of
+ticks.
 
-Daylight saving time creates gaps (skipped local times) and folds (repeated local times). An expression with a fixed
-hour fires at the end of a gap, and only in the first pass of a fold. An expression with a wildcard hour fires whenever
-the local clock shows a matching time, which includes both passes of a fold.
+Daylight saving time creates gaps (skipped local times) and folds (repeated local times). An
+expression with a fixed hour fires at the end of a gap, and only in the first pass of a fold. An
+expression with a wildcard hour fires whenever the local clock shows a matching time, which includes
+both passes of a fold.
 """
 
 from __future__ import annotations
@@ -97,8 +99,8 @@ class Manual(msgspec.Struct, frozen=True):
 class Cron(msgspec.Struct, frozen=True):
     """A cron expression in a time zone.
 
-    The private methods work in wall time, which is seconds since 1970-01-01 on the local clock. A match is a wall time
-    that the expression selects.
+    The private methods work in wall time, which is seconds since 1970-01-01 on the local clock. A
+    match is a wall time that the expression selects.
     """
 
     text: str
@@ -111,7 +113,11 @@ class Cron(msgspec.Struct, frozen=True):
         # Search one year first, because almost every expression matches within a year.
         for span in (_YEAR_S, _SEARCH_S):
             for wall_range in self._wall_ranges(start, min(start + span, end)):
-                wall = wall_range.low if wall_range.moved else self._first_match(wall_range.low, wall_range.high)
+                wall = (
+                    wall_range.low
+                    if wall_range.moved
+                    else self._first_match(wall_range.low, wall_range.high)
+                )
                 if wall is not None:
                     return (wall - wall_range.offset) * 1000
         return None
@@ -120,13 +126,19 @@ class Cron(msgspec.Struct, frozen=True):
         until, after = min(until_ms, LAST_MS) // 1000, max(after_ms, _FIRST_MS) // 1000
         for span in (_YEAR_S, until - after):
             for wall_range in reversed(list(self._wall_ranges(max(after, until - span), until))):
-                wall = wall_range.low if wall_range.moved else self._last_match(wall_range.low, wall_range.high)
+                wall = (
+                    wall_range.low
+                    if wall_range.moved
+                    else self._last_match(wall_range.low, wall_range.high)
+                )
                 if wall is not None:
                     return (wall - wall_range.offset) * 1000
         return None
 
     def count(self, after_ms: int, until_ms: int) -> int:
-        wall_ranges = self._wall_ranges(max(after_ms, _FIRST_MS) // 1000, min(until_ms, LAST_MS) // 1000)
+        wall_ranges = self._wall_ranges(
+            max(after_ms, _FIRST_MS) // 1000, min(until_ms, LAST_MS) // 1000
+        )
         return sum(
             1 if wall_range.moved else self._count_matches(wall_range.low, wall_range.high)
             for wall_range in wall_ranges
@@ -135,7 +147,8 @@ class Cron(msgspec.Struct, frozen=True):
     def matches_in_gap(self, end_ms: int) -> tuple[int, int] | None:
         """Return the first and last scheduled times that were skipped by a daylight saving gap ending at `end_ms`.
 
-        Return None if no gap ends then, the gap contains no scheduled time, or the hour is a wildcard.
+        Return None if no gap ends then, the gap contains no scheduled time, or the hour is a
+        wildcard.
         """
         end = end_ms // 1000
         (*_, before), (*_, offset) = (next(self._periods(at, at + 1)) for at in (end - 1, end))
@@ -149,7 +162,8 @@ class Cron(msgspec.Struct, frozen=True):
     def _wall_ranges(self, after_s: int, until_s: int) -> Iterator[_WallRange]:
         """Yield the wall time ranges that can contain ticks in the interval (after_s, until_s]."""
         seen = before = None
-        # Look back far enough to detect local times that already occurred before the clocks were set back.
+        # Look back far enough to detect local times that already occurred before the clocks were
+        # set back.
         look_back = 0 if self.fields.wild else _LOOK_BACK_S
         for start, end, offset in self._periods(after_s + 1 - look_back, until_s + 1):
             low, high = start + offset, end + offset
@@ -157,7 +171,8 @@ class Cron(msgspec.Struct, frozen=True):
                 if before is not None and offset > before and after_s < start:
                     skipped = self._first_match(start + before, low) is not None
                     if skipped and self._first_match(low, low + 1) is None:
-                        # All scheduled times that daylight saving time skips fire once, when the skipped period ends.
+                        # All scheduled times that daylight saving time skips fire once, when the
+                        # skipped period ends.
                         yield _WallRange(low, low + 1, offset, moved=True)
                 low = low if seen is None else max(low, seen)
                 seen = high if seen is None else max(high, seen)
@@ -176,7 +191,9 @@ class Cron(msgspec.Struct, frozen=True):
         for month in range(at.year * 12 + at.month - 1, end.year * 12 + end.month - 1 + step, step):
             days = self.fields.days_of(month // 12, month % 12 + 1)
             if days:
-                before = date(month // 12, month % 12 + 1, 1).toordinal() - 1 - localtime.EPOCH_ORDINAL
+                before = (
+                    date(month // 12, month % 12 + 1, 1).toordinal() - 1 - localtime.EPOCH_ORDINAL
+                )
                 yield from (before + day for day in days[::step] if low <= before + day <= high)
 
     def _first_match(self, low: int, high: int) -> int | None:
@@ -228,13 +245,16 @@ class Cron(msgspec.Struct, frozen=True):
         if not 0 <= index < len(fields.hours) * in_hour:
             return None
         minute, second = divmod(index % in_hour, len(fields.seconds))
-        return (fields.hours[index // in_hour] * 60 + fields.minutes[minute]) * 60 + fields.seconds[second]
+        return (fields.hours[index // in_hour] * 60 + fields.minutes[minute]) * 60 + fields.seconds[
+            second
+        ]
 
 
 class _WallRange(msgspec.Struct, frozen=True):
     """A wall time range [low, high) with a constant UTC offset, in seconds.
 
-    If `moved` is set, the range holds a single tick that was moved to the end of a daylight saving gap.
+    If `moved` is set, the range holds a single tick that was moved to the end of a daylight saving
+    gap.
     """
 
     low: int
@@ -251,15 +271,17 @@ def parse_every(every_ms: int, offset_ms: int = 0) -> Every:
     if every_ms < MIN_EVERY_MS:
         raise Invalid("every_ms", f"must be at least {MIN_EVERY_MS} ms, got {every_ms}")
     if not 0 <= offset_ms < every_ms:
-        raise Invalid("offset_ms", f"must be 0 to {every_ms - 1} ms (less than the interval), got {offset_ms}")
+        raise Invalid(
+            "offset_ms", f"must be 0 to {every_ms - 1} ms (less than the interval), got {offset_ms}"
+        )
     return Every(every_ms, offset_ms)
 
 
 def parse_cron(text: str, zone_name: str = "") -> Schedule:
     """Parse a cron expression, `@every DURATION` or `@manual`.
 
-    An expression for an impossible date, such as `0 0 31 2 *`, is a common way to write a manual-only Kubernetes
-    CronJob. It is treated as `@manual`, with a warning.
+    An expression for an impossible date, such as `0 0 31 2 *`, is a common way to write a
+    manual-only Kubernetes CronJob. It is treated as `@manual`, with a warning.
 
     Raises:
         Invalid: The expression is malformed or the time zone is unknown.
@@ -283,18 +305,33 @@ def parse_cron(text: str, zone_name: str = "") -> Schedule:
 def _parse_every_macro(text: str, zone_name: str) -> Every:
     duration = cron.normalize(text).removeprefix("@EVERY").strip()
     if not duration or _DURATION_TERM.sub("", duration):
-        raise Invalid("cron", f"{text!r} needs a duration in units of h, m, s or ms, such as '@every 1h30m'")
-    every_ms = sum(Fraction(amount) * _UNIT_MS[unit] for amount, unit in _DURATION_TERM.findall(duration))
+        raise Invalid(
+            "cron", f"{text!r} needs a duration in units of h, m, s or ms, such as '@every 1h30m'"
+        )
+    every_ms = sum(
+        Fraction(amount) * _UNIT_MS[unit] for amount, unit in _DURATION_TERM.findall(duration)
+    )
     if every_ms % 1 or not MIN_EVERY_MS <= every_ms <= _MAX_EVERY_MS:
-        raise Invalid("cron", f"{text!r} must be a whole number of milliseconds from {MIN_EVERY_MS}ms to 100 years")
+        raise Invalid(
+            "cron",
+            f"{text!r} must be a whole number of milliseconds from {MIN_EVERY_MS}ms to 100 years",
+        )
     zone = _resolve_zone(zone_name)
     warning = f"@every is aligned to UTC, so {zone} does not affect when it fires. Use cron fields for a local time."
-    return Every(int(every_ms), 0, zone, () if zone in (localtime.DEFAULT_ZONE, "UTC") else (warning,))
+    return Every(
+        int(every_ms), 0, zone, () if zone in (localtime.DEFAULT_ZONE, "UTC") else (warning,)
+    )
 
 
 def _resolve_zone(zone_name: str) -> str:
     try:
         return localtime.get_zone(zone_name).key
     except localtime.UnknownZone as error:
-        hint = f"did you mean {error.nearest}?" if error.nearest else "use an IANA name such as Europe/Berlin"
-        raise Invalid("time_zone", f"unknown time zone {zone_name[:64]!r}; {hint}", "TIME_ZONE_UNKNOWN") from error
+        hint = (
+            f"did you mean {error.nearest}?"
+            if error.nearest
+            else "use an IANA name such as Europe/Berlin"
+        )
+        raise Invalid(
+            "time_zone", f"unknown time zone {zone_name[:64]!r}; {hint}", "TIME_ZONE_UNKNOWN"
+        ) from error

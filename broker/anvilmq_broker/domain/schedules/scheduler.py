@@ -1,8 +1,8 @@
 """Decide which ticks of a scheduler fire, which are missed, and how edits affect the next tick (rules 6.2 to 6.5).
 
-Ticks that became due while the broker was down follow the scheduler's catch-up policy. All later ticks fire. If a
-schedule becomes invalid, for example because its time zone was removed, only that scheduler stops and reports a
-problem.
+Ticks that became due while the broker was down follow the scheduler's catch-up policy. All later
+ticks fire. If a schedule becomes invalid, for example because its time zone was removed, only that
+scheduler stops and reports a problem.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ class Scheduler(msgspec.Struct, frozen=True):
 class Plan(msgspec.Struct, frozen=True):
     """The ticks to fire now, oldest first, and the scheduler advanced past them.
 
-    The counters in `after` do not include these ticks yet. Record each one with `fired` or `skipped`.
+    The counters in `after` do not include these ticks yet. Record each one with `fired` or
+    `skipped`.
     """
 
     ticks: list[int]
@@ -77,7 +78,9 @@ def timing(spec: SchedulerSpec) -> schedule.Schedule:
 
 def content_hash(spec: SchedulerSpec, suspended: bool) -> str:
     """Identify a version of a spec for clients. Compare specs by value instead, because new fields change the hash."""
-    canonical = msgspec.msgpack.Encoder(order="deterministic").encode(replace(spec, suspended=suspended))
+    canonical = msgspec.msgpack.Encoder(order="deterministic").encode(
+        replace(spec, suspended=suspended)
+    )
     return hashlib.sha256(canonical).hexdigest()[:32]
 
 
@@ -93,13 +96,20 @@ def edited(scheduler: Scheduler, spec: SchedulerSpec, suspended: bool, now_ms: i
         problem_message="",
     )
     if not _same_timing(scheduler.spec, spec) or scheduler.suspended:
-        # An edit can overtake a tick that has only just become due. It still fires if both schedules have it.
+        # An edit can overtake a tick that has only just become due. It still fires if both
+        # schedules have it.
         due = scheduler.next_tick_ms
-        if due is not None and 0 <= now_ms - due <= _JUST_DUE_MS and anchored(after, due - 1).next_tick_ms == due:
+        if (
+            due is not None
+            and 0 <= now_ms - due <= _JUST_DUE_MS
+            and anchored(after, due - 1).next_tick_ms == due
+        ):
             return anchored(after, due - 1)
         return anchored(after, now_ms)
     # Keep a pending tick that is delayed by jitter. `plan` decides what happens to overdue ticks.
-    return _with_next_tick(after, now_ms if scheduler.next_tick_ms is None else min(scheduler.next_tick_ms - 1, now_ms))
+    return _with_next_tick(
+        after, now_ms if scheduler.next_tick_ms is None else min(scheduler.next_tick_ms - 1, now_ms)
+    )
 
 
 def _same_timing(one: SchedulerSpec, other: SchedulerSpec) -> bool:
@@ -116,14 +126,17 @@ def next_tick(scheduler: Scheduler, after_ms: int) -> int | None:
     spec = scheduler.spec
     if scheduler.suspended or _limit_reached(scheduler):
         return None
-    tick = _next_after(_cached_timing(spec), max(after_ms, scheduler.anchor_ms, spec.start_at_ms - 1))
+    tick = _next_after(
+        _cached_timing(spec), max(after_ms, scheduler.anchor_ms, spec.start_at_ms - 1)
+    )
     return None if tick is None or (spec.end_at_ms and tick > spec.end_at_ms) else tick
 
 
 def anchored(scheduler: Scheduler, now_ms: int) -> Scheduler:
     """Restart the schedule from now, discarding any earlier ticks.
 
-    This also recovers a scheduler that was stopped by an invalid schedule, if the schedule has become valid.
+    This also recovers a scheduler that was stopped by an invalid schedule, if the schedule has
+    become valid.
     """
     return _with_next_tick(replace(scheduler, anchor_ms=now_ms), now_ms)
 
@@ -144,8 +157,8 @@ def due_ms(scheduler: Scheduler) -> int | None:
 def jitter_ms(uid: str, tick_ms: int, max_ms: int, until_next_ms: int | None) -> int:
     """Return the delay for a tick, from 0 to `max_ms`.
 
-    The delay is a hash of the uid and the tick, so it is the same after a restart. It always ends before the next tick,
-    which keeps runs in order (rule 6.5).
+    The delay is a hash of the uid and the tick, so it is the same after a restart. It always ends
+    before the next tick, which keeps runs in order (rule 6.5).
     """
     if until_next_ms is not None:
         max_ms = min(max_ms, until_next_ms - 1)
@@ -159,13 +172,19 @@ def plan(scheduler: Scheduler, now_ms: int, serving_since_ms: int) -> Plan:
     """Select the ticks to fire now, and count the other past ticks as missed (rule 6.5).
 
     Args:
-        serving_since_ms: Start of the broker's uninterrupted uptime. Earlier ticks follow the catch-up policy. It is
-            reset by a restart, a process pause or a forward clock jump.
+        serving_since_ms: Start of the broker's uninterrupted uptime. Earlier ticks follow the
+            catch-up policy. It is reset by a restart, a process pause or a forward clock jump.
     """
     if scheduler.next_tick_ms is None or scheduler.suspended:
         return Plan([], _try_recover(scheduler, now_ms))
     try:
-        return _plan(scheduler, _cached_timing(scheduler.spec), scheduler.next_tick_ms, now_ms, serving_since_ms)
+        return _plan(
+            scheduler,
+            _cached_timing(scheduler.spec),
+            scheduler.next_tick_ms,
+            now_ms,
+            serving_since_ms,
+        )
     except schedule.Invalid as error:
         return Plan([], _stopped(scheduler, error))
 
@@ -192,33 +211,53 @@ def skipped(scheduler: Scheduler, problem_reason: str = "", problem_message: str
     return after
 
 
-def _plan(scheduler: Scheduler, timing: schedule.Timing, first_ms: int, now_ms: int, serving_since_ms: int) -> Plan:
+def _plan(
+    scheduler: Scheduler, timing: schedule.Timing, first_ms: int, now_ms: int, serving_since_ms: int
+) -> Plan:
     last = _last_due(scheduler, timing, first_ms, now_ms)
     if last is None:
-        # Either the tick is not due yet, or a time zone update removed it and it must be recalculated.
+        # Either the tick is not due yet, or a time zone update removed it and it must be
+        # recalculated.
         return Plan(
-            [], scheduler if _due_ms(scheduler, timing, first_ms) > now_ms else _with_next_tick(scheduler, now_ms)
+            [],
+            scheduler
+            if _due_ms(scheduler, timing, first_ms) > now_ms
+            else _with_next_tick(scheduler, now_ms),
         )
     last_in_downtime = (
         _last_due(scheduler, timing, first_ms, min(serving_since_ms - 1, now_ms))
         if first_ms < serving_since_ms
         else None
     )
-    ticks, missed = ([], 0) if last_in_downtime is None else _catch_up(scheduler, timing, first_ms, last_in_downtime)
-    live = _ticks_between(timing, first_ms - 1 if last_in_downtime is None else last_in_downtime, last, MAX_LIVE_RUNS)
+    ticks, missed = (
+        ([], 0)
+        if last_in_downtime is None
+        else _catch_up(scheduler, timing, first_ms, last_in_downtime)
+    )
+    live = _ticks_between(
+        timing, first_ms - 1 if last_in_downtime is None else last_in_downtime, last, MAX_LIVE_RUNS
+    )
     done = live[-1] if len(live) == MAX_LIVE_RUNS else last
     ticks += live
     if deadline := scheduler.spec.starting_deadline_ms:
         kept = [tick for tick in ticks if now_ms - _due_ms(scheduler, timing, tick) <= deadline]
         ticks, missed = kept, missed + len(ticks) - len(kept)
-    if scheduler.spec.limit and len(ticks) > (remaining := max(scheduler.spec.limit - scheduler.run_count, 0)):
-        # Skipped ticks do not count toward the limit, so leave the remaining ticks for the next loop iteration.
+    if scheduler.spec.limit and len(ticks) > (
+        remaining := max(scheduler.spec.limit - scheduler.run_count, 0)
+    ):
+        # Skipped ticks do not count toward the limit, so leave the remaining ticks for the next
+        # loop iteration.
         ticks = ticks[:remaining]
         done = ticks[-1] if ticks else done
-    return Plan(ticks, _with_next_tick(replace(scheduler, missed_count=scheduler.missed_count + missed), done))
+    return Plan(
+        ticks,
+        _with_next_tick(replace(scheduler, missed_count=scheduler.missed_count + missed), done),
+    )
 
 
-def _last_due(scheduler: Scheduler, timing: schedule.Timing, first_ms: int, by_ms: int) -> int | None:
+def _last_due(
+    scheduler: Scheduler, timing: schedule.Timing, first_ms: int, by_ms: int
+) -> int | None:
     """Return the last tick that is due by `by_ms`. Jitter preserves order, so all earlier ticks are due too."""
     last = timing.last_until(min(by_ms, scheduler.spec.end_at_ms or by_ms), first_ms - 1)
     if last is not None and _due_ms(scheduler, timing, last) > by_ms:
@@ -226,7 +265,9 @@ def _last_due(scheduler: Scheduler, timing: schedule.Timing, first_ms: int, by_m
     return last
 
 
-def _catch_up(scheduler: Scheduler, timing: schedule.Timing, first_ms: int, last_ms: int) -> tuple[list[int], int]:
+def _catch_up(
+    scheduler: Scheduler, timing: schedule.Timing, first_ms: int, last_ms: int
+) -> tuple[list[int], int]:
     """Apply the catch-up policy to a period of downtime. Return the ticks to fire and the number missed."""
     total = timing.count(first_ms - 1, last_ms)
     max_runs = {CatchUp.LATEST: 1, CatchUp.NONE: 0, CatchUp.ALL: scheduler.spec.max_catch_up_runs}[
@@ -243,7 +284,12 @@ def _catch_up(scheduler: Scheduler, timing: schedule.Timing, first_ms: int, last
 def _ticks_between(timing: schedule.Timing, after_ms: int, until_ms: int, limit: int) -> list[int]:
     ticks: list[int] = []
     at = after_ms
-    while at < until_ms and len(ticks) < limit and (tick := _next_after(timing, at)) is not None and tick <= until_ms:
+    while (
+        at < until_ms
+        and len(ticks) < limit
+        and (tick := _next_after(timing, at)) is not None
+        and tick <= until_ms
+    ):
         ticks.append(tick)
         at = tick
     return ticks
@@ -254,9 +300,15 @@ def _cached_timing(spec: SchedulerSpec) -> _CachedTiming | schedule.Every:
 
 
 @lru_cache(maxsize=_MAX_CACHED_TIMINGS)
-def _parse_timing(cron: str, time_zone: str, every_ms: int, offset_ms: int) -> _CachedTiming | schedule.Every:
+def _parse_timing(
+    cron: str, time_zone: str, every_ms: int, offset_ms: int
+) -> _CachedTiming | schedule.Every:
     # Parsing costs more than the rest of a loop iteration, and many schedulers share an expression.
-    return _CachedTiming(schedule.parse_cron(cron, time_zone)) if cron else schedule.parse_every(every_ms, offset_ms)
+    return (
+        _CachedTiming(schedule.parse_cron(cron, time_zone))
+        if cron
+        else schedule.parse_every(every_ms, offset_ms)
+    )
 
 
 class _CachedTiming:
@@ -290,7 +342,9 @@ def _next_after(timing: schedule.Timing, after_ms: int) -> int | None:
     """Return the next tick, checking that it advances so that the engine cannot loop forever."""
     tick = timing.next_after(after_ms)
     if tick is not None and tick <= after_ms:
-        raise schedule.Invalid("", f"next tick {tick} is not after {after_ms}; please report this as a bug")
+        raise schedule.Invalid(
+            "", f"next tick {tick} is not after {after_ms}; please report this as a bug"
+        )
     return tick
 
 
@@ -307,7 +361,10 @@ def _due_ms(scheduler: Scheduler, timing: schedule.Timing, tick_ms: int) -> int:
         return tick_ms
     following = _next_after(timing, tick_ms)
     return tick_ms + jitter_ms(
-        scheduler.uid, tick_ms, scheduler.spec.jitter_ms, None if following is None else following - tick_ms
+        scheduler.uid,
+        tick_ms,
+        scheduler.spec.jitter_ms,
+        None if following is None else following - tick_ms,
     )
 
 
@@ -322,7 +379,9 @@ def _with_next_tick(scheduler: Scheduler, after_ms: int) -> Scheduler:
 
 
 def _stopped(scheduler: Scheduler, error: schedule.Invalid) -> Scheduler:
-    return replace(scheduler, next_tick_ms=None, problem_reason=error.reason, problem_message=str(error))
+    return replace(
+        scheduler, next_tick_ms=None, problem_reason=error.reason, problem_message=str(error)
+    )
 
 
 def _limit_reached(scheduler: Scheduler) -> bool:

@@ -22,7 +22,9 @@ class QueueCheck(Enum):
     ANYWHERE = "The scope may be for any queue, because the call involves no queue or presents a lease token."
     ALL = "The scope must cover every queue, because the call involves the whole broker."
     ITEMS = "The handler checks each job or pool in the request."
-    STORED = "The handler or the engine looks up the job, definition or worker and checks its queues."
+    STORED = (
+        "The handler or the engine looks up the job, definition or worker and checks its queues."
+    )
     QUEUE = "The queue named in the request is checked."
     LIST = "The queue named in the request is checked. Without one, results are limited to authorized queues."
 
@@ -74,7 +76,9 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "RetryJobs": Rule(ADMIN, QueueCheck.LIST, "filter.queue"),
         "RedriveJobs": Rule(ADMIN, QueueCheck.LIST, "filter.queue"),
         "PromoteJobs": Rule(ADMIN, QueueCheck.LIST, "filter.queue"),
-        "CancelJobs": Rule(ADMIN, QueueCheck.LIST, "filter.queue", override=("filter.custom_ids", ADD + ADMIN)),
+        "CancelJobs": Rule(
+            ADMIN, QueueCheck.LIST, "filter.queue", override=("filter.custom_ids", ADD + ADMIN)
+        ),
         "DeleteJobs": Rule(ADMIN, QueueCheck.LIST, "filter.queue"),
     },
     "WorkerService": {
@@ -158,13 +162,17 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
     },
     "EventService": {
         "WatchEvents": Rule(READ, QueueCheck.LIST, "queues"),
-        "Broadcast": Rule(("produce", "work", "read", "admin"), QueueCheck.ITEMS, override=("queues", ADD + WORK)),
+        "Broadcast": Rule(
+            ("produce", "work", "read", "admin"), QueueCheck.ITEMS, override=("queues", ADD + WORK)
+        ),
         "ReadBroadcasts": Rule(READ, QueueCheck.LIST, "queues", override=("queues", WORK)),
     },
 }
 
 RULES: Final[Mapping[str, Rule]] = {
-    f"/anvilmq.v1.{service}/{method}": rule for service, methods in _TABLE.items() for method, rule in methods.items()
+    f"/anvilmq.v1.{service}/{method}": rule
+    for service, methods in _TABLE.items()
+    for method, rule in methods.items()
 }
 """Authorization rules by RPC path."""
 
@@ -181,7 +189,11 @@ def check(rule: Rule, caller: Caller, request: Message | None) -> None:
     caller.require_any(scopes)
     if rule.queue_check is QueueCheck.ALL:
         caller.require(scopes, "*")
-    if request is None or rule.queue_check not in (QueueCheck.QUEUE, QueueCheck.LIST) or not rule.field:
+    if (
+        request is None
+        or rule.queue_check not in (QueueCheck.QUEUE, QueueCheck.LIST)
+        or not rule.field
+    ):
         return
     queues: Any = _value(request, rule.field)
     for queue in [queues] if isinstance(queues, str) else queues:
@@ -191,7 +203,11 @@ def check(rule: Rule, caller: Caller, request: Message | None) -> None:
 
 def scopes_of(rule: Rule, request: Message | None) -> tuple[str, ...]:
     """Return the scopes that can authorize this request."""
-    if request is not None and rule.override is not None and _value(request, rule.override[0], presence=True):
+    if (
+        request is not None
+        and rule.override is not None
+        and _value(request, rule.override[0], presence=True)
+    ):
         return rule.override[1]
     return rule.scopes
 

@@ -24,7 +24,11 @@ class TlsFiles(msgspec.Struct, frozen=True):
     @property
     def paths(self) -> tuple[Path, ...]:
         """The paths of all configured files."""
-        return (self.cert, self.key) if self.client_ca is None else (self.cert, self.key, self.client_ca)
+        return (
+            (self.cert, self.key)
+            if self.client_ca is None
+            else (self.cert, self.key, self.client_ca)
+        )
 
 
 class TlsInvalid(Exception):
@@ -46,7 +50,8 @@ def credentials(files: TlsFiles, reloaded: ReloadedFiles | None = None) -> grpc.
     in_use = certificate.current()
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
-        # gRPC calls this from its own threads on each handshake. None tells it to keep the current certificate.
+        # gRPC calls this from its own threads on each handshake. None tells it to keep the current
+        # certificate.
         nonlocal in_use
         previous, in_use = in_use, certificate.current()
         return None if in_use is previous else in_use
@@ -62,4 +67,6 @@ def _parse(contents: Contents) -> grpc.ServerCertificateConfiguration:
     # gRPC would accept an invalid certificate or key, and then fail every handshake.
     load_pem(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), *contents)
     cert, key, *roots = contents
-    return grpc.ssl_server_certificate_configuration([(key, cert)], root_certificates=roots[0] if roots else None)
+    return grpc.ssl_server_certificate_configuration(
+        [(key, cert)], root_certificates=roots[0] if roots else None
+    )

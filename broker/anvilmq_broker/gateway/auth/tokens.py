@@ -49,10 +49,13 @@ class Caller:
         cached = self._decisions.get((scopes, queue))
         if cached is not None:
             return cached
-        allowed = any(scope in self._regexes and self._regexes[scope].fullmatch(queue) for scope in scopes)
+        allowed = any(
+            scope in self._regexes and self._regexes[scope].fullmatch(queue) for scope in scopes
+        )
         if len(self._decisions) >= _MAX_CACHED:
             self._decisions.clear()
-        # Do not cache an overlong queue name. It has not been validated yet, so it can be as large as the request.
+        # Do not cache an overlong queue name. It has not been validated yet, so it can be as large
+        # as the request.
         if len(queue) <= MAX_NAME_BYTES:
             self._decisions[scopes, queue] = allowed
         return allowed
@@ -122,7 +125,9 @@ class TokensFile:
         try:
             self._file = (files or ReloadedFiles()).watch(_FILE, [path], _parse_file)
         except (OSError, UnicodeDecodeError) as error:
-            raise TokensInvalid(f"cannot read {path}: {error}; check ANVILMQ_TOKENS_FILE") from error
+            raise TokensInvalid(
+                f"cannot read {path}: {error}; check ANVILMQ_TOKENS_FILE"
+            ) from error
         except TokensInvalid as error:
             raise TokensInvalid(f"{path}: {error}") from error
         self._tokens = self._file.current()
@@ -158,5 +163,7 @@ def _caller(entry: tokens_file.Entry) -> Caller:
 
 def _compile(patterns: Sequence[str]) -> re.Pattern[str]:
     # Collapse consecutive wildcards to limit backtracking.
-    parts = (".*".join(re.escape(part) for part in re.split(r"\*+", pattern)) for pattern in patterns)
+    parts = (
+        ".*".join(re.escape(part) for part in re.split(r"\*+", pattern)) for pattern in patterns
+    )
     return re.compile("|".join(f"(?:{part})" for part in parts))

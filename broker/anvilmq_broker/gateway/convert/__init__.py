@@ -1,5 +1,5 @@
 """Conversion between protobuf messages and domain objects, with one module per subject.
 
-The `parse_*` functions validate a request and raise Rejected with the path of the invalid field. The `*_message`
-functions build responses.
+The `parse_*` functions validate a request and raise Rejected with the path of the invalid field.
+The `*_message` functions build responses.
 """

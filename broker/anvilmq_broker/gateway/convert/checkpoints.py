@@ -8,7 +8,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.jobs.checkpoints import INBOX, NO_DEADLINE_MS
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind, NewStep, NewWait, Status
+from anvilmq_broker.domain.messages.checkpoints import (
+    Checkpoint,
+    Details,
+    Kind,
+    NewStep,
+    NewWait,
+    Status,
+)
 from anvilmq_broker.domain.messages.common import ErrorInfo, LeaseRef
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import JSON, format_job_id
@@ -26,7 +33,9 @@ def parse_value(message: Any, max_bytes: int) -> tuple[bytes, str]:
     """Parse the `value` and `content_type` fields. The content type is stored as an empty string for JSON."""
     value, content_type = message.value, message.content_type
     if len(value) > max_bytes:
-        raise payload_too_large("value", len(value), max_bytes, "store it elsewhere and pass a reference")
+        raise payload_too_large(
+            "value", len(value), max_bytes, "store it elsewhere and pass a reference"
+        )
     if content_type in ("", JSON):
         return value, ""
     return value, validate.plain_text(content_type, "content_type", limits.MAX_CONTENT_TYPE_BYTES)
@@ -40,7 +49,9 @@ def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewSt
     try:
         kind, status = Kind(message.kind or Kind.STEP), Status(message.status or Status.DONE)
     except ValueError:
-        raise invalid("kind", "kind and status must be values that this broker knows; upgrade the broker") from None
+        raise invalid(
+            "kind", "kind and status must be values that this broker knows; upgrade the broker"
+        ) from None
     if (status is Status.PENDING and kind is not Kind.STEP_FAILURE) or (
         kind is Kind.STEP_FAILURE and not message.tries
     ):
@@ -59,7 +70,9 @@ def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewSt
     signal = message.signal and validate.name(message.signal, "signal")
     message_id = message.message_id and validate.name(message.message_id, "message_id")
     name = validate.name(message.name)
-    return NewStep(lease, name, value, content_type, kind, status, details, backoff, signal, message_id)
+    return NewStep(
+        lease, name, value, content_type, kind, status, details, backoff, signal, message_id
+    )
 
 
 def _parse_required(message: worker_service_pb2.StepResult | worker_service_pb2.Wait) -> int | None:
@@ -70,7 +83,9 @@ def _parse_required(message: worker_service_pb2.StepResult | worker_service_pb2.
 
 def _parse_error(error: types_pb2.JobError) -> ErrorInfo:
     """Truncate an error further than an attempt's, because it counts toward the job's limit."""
-    kind, message, stack = (text.replace("\0", "\ufffd") for text in (error.type, error.message, error.stack))
+    kind, message, stack = (
+        text.replace("\0", "\ufffd") for text in (error.type, error.message, error.stack)
+    )
     return ErrorInfo(
         validate.truncate(kind, limits.MAX_ERROR_TYPE_BYTES),
         validate.truncate(message, _MAX_ERROR_MESSAGE_BYTES),
@@ -89,7 +104,9 @@ def parse_waits(messages: Sequence[worker_service_pb2.Wait]) -> tuple[NewWait, .
     """Parse the waits of a SUSPEND settlement."""
     validate.batch(len(messages), "waits", limits.MAX_WAITS, too_many_entries)
     return tuple(
-        replace(_parse_wait(message, f"waits[{index}]"), required_after_turn=_parse_required(message))
+        replace(
+            _parse_wait(message, f"waits[{index}]"), required_after_turn=_parse_required(message)
+        )
         for index, message in enumerate(messages)
     )
 
@@ -100,17 +117,28 @@ def _parse_wait(message: worker_service_pb2.Wait, path: str) -> NewWait:
     duration_ms = validate.duration(message.duration_ms, f"{path}.duration_ms")
     timeout_ms = duration_ms if message.HasField("duration_ms") else None
     if kind == Kind.SLEEP:
-        until_at_ms = validate.number(message.until_at_ms, f"{path}.until_at_ms", 0, NO_DEADLINE_MS - 1)
+        until_at_ms = validate.number(
+            message.until_at_ms, f"{path}.until_at_ms", 0, NO_DEADLINE_MS - 1
+        )
         return NewWait(Kind.SLEEP, name, duration_ms, until_at_ms=until_at_ms)
     if kind == Kind.SIGNAL_WAIT:
-        return NewWait(Kind.SIGNAL_WAIT, name, timeout_ms, validate.name(message.signal or name, f"{path}.signal"))
+        return NewWait(
+            Kind.SIGNAL_WAIT,
+            name,
+            timeout_ms,
+            validate.name(message.signal or name, f"{path}.signal"),
+        )
     if kind in (Kind.MESSAGE_WAIT, Kind.ANY_WAIT):
-        validate.batch(len(message.signals), f"{path}.signals", limits.MAX_WAIT_SIGNALS, too_many_entries)
+        validate.batch(
+            len(message.signals), f"{path}.signals", limits.MAX_WAIT_SIGNALS, too_many_entries
+        )
         signals = tuple(validate.name(signal, f"{path}.signals") for signal in message.signals)
         return NewWait(Kind(kind), name, timeout_ms, signals=signals)
     if kind in (Kind.CALL, Kind.STEP_FAILURE):
         return NewWait(Kind(kind), name)
-    raise invalid(f"{path}.kind", "must be SLEEP, SIGNAL_WAIT, MESSAGE_WAIT, ANY_WAIT, CALL or STEP_FAILURE")
+    raise invalid(
+        f"{path}.kind", "must be SLEEP, SIGNAL_WAIT, MESSAGE_WAIT, ANY_WAIT, CALL or STEP_FAILURE"
+    )
 
 
 def append_checkpoints(target: Any, checkpoints: Iterable[Checkpoint]) -> None:
@@ -140,7 +168,9 @@ def append_checkpoints(target: Any, checkpoints: Iterable[Checkpoint]) -> None:
         if details.error is not None:
             _put_error(message.error, details.error)
         for failed in details.failed_tries:
-            added = message.failed_tries.add(started_at_ms=failed.started_at_ms, ended_at_ms=failed.ended_at_ms)
+            added = message.failed_tries.add(
+                started_at_ms=failed.started_at_ms, ended_at_ms=failed.ended_at_ms
+            )
             _put_error(added.error, failed.error)
 
 

@@ -43,5 +43,8 @@ def blocked_message(blocked: Blocked | None) -> types_pb2.Blocked | None:
     if blocked is None:
         return None
     return types_pb2.Blocked(
-        reason=blocked.reason, message=blocked.message, job_id=format_job_id(blocked.job), since_at_ms=blocked.since_ms
+        reason=blocked.reason,
+        message=blocked.message,
+        job_id=format_job_id(blocked.job),
+        since_at_ms=blocked.since_ms,
     )

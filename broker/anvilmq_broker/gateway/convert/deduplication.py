@@ -26,10 +26,16 @@ def parse_deduplication(spec: types_pb2.JobSpec) -> Deduplication:
     if mode not in (Mode.THROTTLE, Mode.DEBOUNCE):
         if option.ttl_ms:
             raise invalid(
-                "deduplication.ttl_ms", "applies only to the throttle and debounce modes; remove it or change the mode"
+                "deduplication.ttl_ms",
+                "applies only to the throttle and debounce modes; remove it or change the mode",
             )
     elif not 1 <= option.ttl_ms <= MAX_TTL_MS:
-        raise invalid("deduplication.ttl_ms", f"must be between 1 ms and 30 days in {mode.name.lower()} mode")
+        raise invalid(
+            "deduplication.ttl_ms", f"must be between 1 ms and 30 days in {mode.name.lower()} mode"
+        )
     if spec.lifo and mode in (Mode.DEBOUNCE, Mode.KEEP_LAST_IF_ACTIVE):
-        raise invalid("lifo", "cannot be combined with debounce or keep-last deduplication; use priority instead")
+        raise invalid(
+            "lifo",
+            "cannot be combined with debounce or keep-last deduplication; use priority instead",
+        )
     return Deduplication(option.id, mode, option.ttl_ms)

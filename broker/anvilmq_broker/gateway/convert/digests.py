@@ -29,7 +29,9 @@ def request_digest(spec: Message) -> bytes:
     return content_digest(canonical_content(spec))
 
 
-def call_digest(message: types_pb2.JobSpec | types_pb2.FlowNode, field: str = "call_digest") -> bytes:
+def call_digest(
+    message: types_pb2.JobSpec | types_pb2.FlowNode, field: str = "call_digest"
+) -> bytes:
     """Validate and return the digest that the client computed, which is empty if it sent none."""
     if len(digest := message.call_digest) not in (0, DIGEST_BYTES):
         raise invalid(field, f"must be {DIGEST_BYTES} bytes or empty, got {len(digest)}")
@@ -69,11 +71,14 @@ def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | Non
     if field.name in _NORMALIZERS:
         return field.number, _NORMALIZERS[field.name]
     if not is_repeated(field):
-        # Stored digests were computed with each submessage wrapped in a tuple, so the wrapper must stay.
+        # Stored digests were computed with each submessage wrapped in a tuple, so the wrapper must
+        # stay.
         return field.number, (lambda value: (canonical_content(value),)) if is_message else None
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         return field.number, lambda value: sorted(value.items())
-    return field.number, (lambda value: [canonical_content(item) for item in value]) if is_message else list
+    return field.number, (
+        lambda value: [canonical_content(item) for item in value]
+    ) if is_message else list
 
 
 _NORMALIZERS: Final[dict[str, Callable[[Any], Any]]] = {
@@ -83,5 +88,7 @@ _NORMALIZERS: Final[dict[str, Callable[[Any], Any]]] = {
     "match_key_only": lambda _: None,
     "content_type": lambda value: None if value == JSON else value,
     # Tracing headers change on every retry, so they are ignored.
-    "headers": lambda value: sorted((key, text) for key, text in value.items() if key not in TRACE_HEADERS) or None,
+    "headers": lambda value: (
+        sorted((key, text) for key, text in value.items() if key not in TRACE_HEADERS) or None
+    ),
 }

@@ -51,10 +51,14 @@ def parse_event_filter(request: pb.WatchEventsRequest) -> EventFilter:
         if int(kind) not in _KINDS:
             raise invalid(f"kinds[{index}]", "must be a valid event kind")
     return EventFilter(
-        queues=frozenset(validate.queue(queue, f"queues[{index}]") for index, queue in enumerate(request.queues)),
+        queues=frozenset(
+            validate.queue(queue, f"queues[{index}]") for index, queue in enumerate(request.queues)
+        ),
         kinds=frozenset(request.kinds),
         job=_parse_id(request.job_id, "job_id") if request.job_id else None,
-        jobs=frozenset(_parse_id(text, f"job_ids[{index}]") for index, text in enumerate(request.job_ids)),
+        jobs=frozenset(
+            _parse_id(text, f"job_ids[{index}]") for index, text in enumerate(request.job_ids)
+        ),
         flow=_parse_id(request.flow_id, "flow_id") if request.flow_id else None,
         scheduler=validate.queue(request.scheduler, "scheduler") if request.scheduler else "",
     )
@@ -99,5 +103,8 @@ def events_message(page: EventPage, *, include_payload: bool) -> pb.WatchEventsR
         if record.result_content_type == UNAVAILABLE:
             event.result_unavailable = True
         elif record.result is not None:
-            event.result, event.result_content_type = record.result, result_type(record.result_content_type)
+            event.result, event.result_content_type = (
+                record.result,
+                result_type(record.result_content_type),
+            )
     return response

@@ -15,8 +15,18 @@ from anvilmq_broker.domain.messages.flows import FlowTree, NewNode
 from anvilmq_broker.domain.state import ChildFailure, State
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.convert.common import enum_or_default
-from anvilmq_broker.gateway.convert.digests import Content, call_digest, canonical_content, content_digest, with_payload
-from anvilmq_broker.gateway.convert.graphs import parse_graph, parse_template_call, step_info_message
+from anvilmq_broker.gateway.convert.digests import (
+    Content,
+    call_digest,
+    canonical_content,
+    content_digest,
+    with_payload,
+)
+from anvilmq_broker.gateway.convert.graphs import (
+    parse_graph,
+    parse_template_call,
+    step_info_message,
+)
 from anvilmq_broker.gateway.convert.job_specs import ShapeCache, data_too_large, parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.errors import Rejected, invalid, required, with_prefix
@@ -49,7 +59,11 @@ class FlowParser:
 
     def read_root(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         """Parse a flow that is being added."""
-        content = self._read_graph(root, path, "") if root.HasField("graph") else self._read_root(root, path)
+        content = (
+            self._read_graph(root, path, "")
+            if root.HasField("graph")
+            else self._read_root(root, path)
+        )
         _forbid_key_only(self._nodes[1:])
         return self._with_digest(content, call_digest(root, f"{path}.call_digest"))
 
@@ -76,7 +90,9 @@ class FlowParser:
     def _parse_graph(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
         def read_job(spec: types_pb2.JobSpec, *, authorize: bool = True) -> NewJob:
             return (
-                self._read_job(spec)[0] if authorize else parse_job_spec(spec, self._bounds, self._cache, in_flow=True)
+                self._read_job(spec)[0]
+                if authorize
+                else parse_job_spec(spec, self._bounds, self._cache, in_flow=True)
             )
 
         return parse_graph(root, path, read_job, self._bounds)
@@ -103,12 +119,17 @@ class FlowParser:
             digest = content_digest(request)
             for index in keyed:
                 node = self._nodes[index]
-                self._nodes[index] = replace(node, job=replace(node.job, digest=digest if index else digest + of_call))
+                self._nodes[index] = replace(
+                    node, job=replace(node.job, digest=digest if index else digest + of_call)
+                )
         return self._nodes
 
     def _read_root(self, root: types_pb2.FlowNode, path: str) -> Content:
         if root.on_failure:
-            raise invalid(f"{path}.on_failure", "does not apply to the root node, which has no parent; omit it")
+            raise invalid(
+                f"{path}.on_failure",
+                "does not apply to the root node, which has no parent; omit it",
+            )
         return self._read(root, path, -1, "")
 
     def _read(self, node: types_pb2.FlowNode, path: Path | str, parent: int, key: str) -> Content:
@@ -122,8 +143,11 @@ class FlowParser:
             raise Rejected(with_prefix(error.rejection, f"{_format_path(path)}.job.")) from None
         policy = node.on_failure
         on_failure = policy and enum_or_default(types_pb2.ChildFailurePolicy, policy)
-        self._nodes.append(NewNode(job, parent, key, ChildFailure(on_failure) if on_failure else _IGNORE))
-        # This must equal canonical_content(node), which cannot be used because the payload has been cleared.
+        self._nodes.append(
+            NewNode(job, parent, key, ChildFailure(on_failure) if on_failure else _IGNORE)
+        )
+        # This must equal canonical_content(node), which cannot be used because the payload has been
+        # cleared.
         content: Content = [_JOB, (job_content,)]
         if children := node.children:
             content += (_CHILDREN, self._read_siblings(children, path, len(self._nodes) - 1))
@@ -137,8 +161,12 @@ class FlowParser:
         """Read a graph or a template that a handler calls."""
         if parent >= 0 or not self._is_call:
             if node.HasField("graph"):
-                raise invalid(f"{path}.graph", "is allowed only on the root of a flow, or in a call")
-            raise invalid(f"{path}.template", "is allowed only in a call; use a step of a graph instead")
+                raise invalid(
+                    f"{path}.graph", "is allowed only on the root of a flow, or in a call"
+                )
+            raise invalid(
+                f"{path}.template", "is allowed only in a call; use a step of a graph instead"
+            )
         if node.HasField("graph"):
             return self._read_graph(node, path, key)
         if node.HasField("job") or node.children:
@@ -160,7 +188,9 @@ class FlowParser:
         job, content = known
         return replace(job, data=data), with_payload(content, data)
 
-    def _read_siblings(self, children: Sequence[types_pb2.FlowNode], path: Path | str, parent: int) -> list[Content]:
+    def _read_siblings(
+        self, children: Sequence[types_pb2.FlowNode], path: Path | str, parent: int
+    ) -> list[Content]:
         seen_keys: set[str] = set()
         contents: list[Content] = []
         for index, child in enumerate(children):
@@ -168,11 +198,13 @@ class FlowParser:
             try:
                 _validate_key(key)
             except Rejected:
-                # Validate again to put the full path in the error. Formatting it for every node would be slow.
+                # Validate again to put the full path in the error. Formatting it for every node
+                # would be slow.
                 validate.name(key, f"{_format_path((path, index))}.key")
             if key in seen_keys:
                 raise invalid(
-                    f"{_format_path((path, index))}.key", f"duplicate key {key!r}; sibling keys must be unique"
+                    f"{_format_path((path, index))}.key",
+                    f"duplicate key {key!r}; sibling keys must be unique",
                 )
             seen_keys.add(key)
             contents.append(self._read(child, (path, index), parent, key))
@@ -195,7 +227,8 @@ def _format_path(path: Path | str) -> str:
 
 def added_nodes(nodes: Sequence[NewNode], job_ids: Sequence[str]) -> list[dict[str, Any]]:
     """Rebuild the trees as dictionaries of AddedNode fields, with the new job IDs."""
-    # Constructing the response from dictionaries in one call is twice as fast as adding each message.
+    # Constructing the response from dictionaries in one call is twice as fast as adding each
+    # message.
     entries: list[dict[str, Any]] = []
     roots: list[dict[str, Any]] = []
     for node, job_id in zip(nodes, job_ids, strict=True):
@@ -220,9 +253,13 @@ def flow_tree_message(tree: FlowTree, now_ms: int) -> pb.FlowTree:
 
 
 def decision_message(decision: Decision) -> pb.Decision:
-    return pb.Decision(approved=decision.approved, token_name=decision.token_name, decided_at_ms=decision.at_ms)
+    return pb.Decision(
+        approved=decision.approved, token_name=decision.token_name, decided_at_ms=decision.at_ms
+    )
 
 
 def counts_message(counts: dict[int, int]) -> types_pb2.JobCounts:
     """Convert a mapping from job state to number of nodes."""
-    return types_pb2.JobCounts(**{State(state).name.lower(): count for state, count in counts.items()})
+    return types_pb2.JobCounts(
+        **{State(state).name.lower(): count for state, count in counts.items()}
+    )

@@ -25,7 +25,14 @@ from anvilmq_broker.domain.messages.graphs import (
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import proto_enum
 from anvilmq_broker.gateway.convert.job_specs import job_spec_message
-from anvilmq_broker.gateway.errors import Rejected, invalid, parameter_invalid, payload_too_large, required, with_prefix
+from anvilmq_broker.gateway.errors import (
+    Rejected,
+    invalid,
+    parameter_invalid,
+    payload_too_large,
+    required,
+    with_prefix,
+)
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 MAX_PARALLELISM: Final = 1_000_000
@@ -41,20 +48,25 @@ class ReadJob(Protocol):
     def __call__(self, spec: types_pb2.JobSpec, *, authorize: bool = True) -> NewJob: ...
 
 
-def parse_graph(root: types_pb2.FlowNode, path: str, read_job: ReadJob, bounds: limits.Limits) -> list[NewNode]:
+def parse_graph(
+    root: types_pb2.FlowNode, path: str, read_job: ReadJob, bounds: limits.Limits
+) -> list[NewNode]:
     """Return the root and the steps of a graph. `graph.check` validates how the steps refer to each other."""
     if root.HasField("job") or root.children or root.HasField("template"):
-        raise invalid(f"{path}.graph", "cannot be combined with job or children; set either a graph or a tree")
+        raise invalid(
+            f"{path}.graph", "cannot be combined with job or children; set either a graph or a tree"
+        )
     message, path = root.graph, f"{path}.graph"
     if (count := len(message.steps) + len(message.finally_steps)) > bounds.max_flow_nodes:
         raise Rejected(rejections.flow_too_large(count, bounds.max_flow_nodes))
     if len(message.finally_steps) > MAX_CLEANUP_STEPS:
-        problem = (
-            f"must have at most {MAX_CLEANUP_STEPS} steps, got {len(message.finally_steps)}; move them to a template"
-        )
+        problem = f"must have at most {MAX_CLEANUP_STEPS} steps, got {len(message.finally_steps)}; move them to a template"
         raise invalid(f"{path}.finally_steps", problem)
     if message.finally_timeout_ms and not message.finally_steps:
-        raise invalid(f"{path}.finally_timeout_ms", "applies only to clean-up steps; add them, or omit this field")
+        raise invalid(
+            f"{path}.finally_timeout_ms",
+            "applies only to clean-up steps; add them, or omit this field",
+        )
     steps = [
         _parse_step(step, f"{path}.{field}[{index}]", read_job, bounds, cleanup=field != "steps")
         for field in ("steps", "finally_steps")
@@ -62,7 +74,10 @@ def parse_graph(root: types_pb2.FlowNode, path: str, read_job: ReadJob, bounds: 
     ]
     queue = next((node.job.queue for node in steps if node.job.queue), "")
     if not message.steps or not (queue or any(graph.step_of(node).template for node in steps)):
-        raise invalid(f"{path}.steps", "must include at least one step with a job, whose queue the flow belongs to")
+        raise invalid(
+            f"{path}.steps",
+            "must include at least one step with a job, whose queue the flow belongs to",
+        )
     spec = types_pb2.JobSpec(
         queue=queue or _NO_QUEUE,
         name=message.name or _DEFAULT_NAME,
@@ -76,20 +91,32 @@ def parse_graph(root: types_pb2.FlowNode, path: str, read_job: ReadJob, bounds: 
         StepKind.ROOT,
         timeout_ms=validate.duration(message.timeout_ms, f"{path}.timeout_ms"),
         cleanup_steps=len(message.finally_steps),
-        cleanup_timeout_ms=validate.duration(message.finally_timeout_ms, f"{path}.finally_timeout_ms"),
+        cleanup_timeout_ms=validate.duration(
+            message.finally_timeout_ms, f"{path}.finally_timeout_ms"
+        ),
         result=message.result_json.encode(),
     )
     if len(options.result) > limits.MAX_RESULT_BYTES:
         raise payload_too_large(f"{path}.result_json", len(options.result), limits.MAX_RESULT_BYTES)
-    steps = [node if node.job.queue else replace(node, job=replace(node.job, queue=queue)) for node in steps]
-    return [NewNode(replace(_read(spec, path, read_job, authorize=bool(queue)), queue=queue), step=options), *steps]
+    steps = [
+        node if node.job.queue else replace(node, job=replace(node.job, queue=queue))
+        for node in steps
+    ]
+    return [
+        NewNode(
+            replace(_read(spec, path, read_job, authorize=bool(queue)), queue=queue), step=options
+        ),
+        *steps,
+    ]
 
 
 def parse_template_call(message: types_pb2.TemplateRef, path: str, key: str) -> NewNode:
     """Return a node that runs a template. It has no queue yet."""
     call = TemplateCall(validate.queue(message.name, f"{path}.name"))
     data = parse_parameters(message.parameters_json, f"{path}.parameters_json").encode()
-    return NewNode(NewJob("", call.name, data=data), key=key, step=Step(StepKind.TEMPLATE, template=call))
+    return NewNode(
+        NewJob("", call.name, data=data), key=key, step=Step(StepKind.TEMPLATE, template=call)
+    )
 
 
 def parse_parameters(text: str, field: str) -> str:
@@ -102,12 +129,16 @@ def parse_parameters(text: str, field: str) -> str:
     except (Rejected, msgspec.DecodeError, RecursionError) as error:
         if isinstance(error, Rejected) and error.rejection.reason != "INVALID_FIELD":
             raise
-        problem = nesting.TOO_DEEP if nesting.is_too_deep(text) else "must be a JSON object, such as {}"
+        problem = (
+            nesting.TOO_DEEP if nesting.is_too_deep(text) else "must be a JSON object, such as {}"
+        )
         raise parameter_invalid(field, problem) from None
     return text
 
 
-def _read(spec: types_pb2.JobSpec, path: str, read_job: ReadJob, *, authorize: bool = True) -> NewJob:
+def _read(
+    spec: types_pb2.JobSpec, path: str, read_job: ReadJob, *, authorize: bool = True
+) -> NewJob:
     try:
         return read_job(spec, authorize=authorize)
     except Rejected as error:
@@ -120,16 +151,23 @@ def _parse_step(
     is_signal, for_each = message.HasField("signal"), message.for_each_json.encode()
     subject, has_limit = f"step {message.name[:64]!r}", message.HasField("max_failures")
     if is_signal + message.HasField("job") + message.HasField("template") != 1:
-        raise invalid(f"{path}.job", f"{subject} must have exactly one of a job, a template and a signal")
+        raise invalid(
+            f"{path}.job", f"{subject} must have exactly one of a job, a template and a signal"
+        )
     if is_signal and for_each:
-        raise invalid(f"{path}.for_each_json", f"{subject} waits for a signal, so it has no job to run for each item")
+        raise invalid(
+            f"{path}.for_each_json",
+            f"{subject} waits for a signal, so it has no job to run for each item",
+        )
     if (message.parallelism or has_limit) and not for_each:
         field = "max_failures" if has_limit else "parallelism"
         raise invalid(f"{path}.{field}", f"{subject} does not loop over items; omit this field")
     if len(for_each) > bounds.max_payload_bytes:
         raise payload_too_large(f"{path}.for_each_json", len(for_each), bounds.max_payload_bytes)
     if len(message.depends_on) > graph.MAX_EDGES:
-        raise invalid(f"{path}.depends_on", f"{subject} must have at most {graph.MAX_EDGES} dependencies")
+        raise invalid(
+            f"{path}.depends_on", f"{subject} must have at most {graph.MAX_EDGES} dependencies"
+        )
     if message.run_if and int(message.run_if) not in set(RunIf):
         raise invalid(f"{path}.run_if", f"{subject} has a value that this broker does not know")
     if message.HasField("template"):
@@ -143,12 +181,16 @@ def _parse_step(
         tuple(message.depends_on),
         RunIf(message.run_if or RunIf.SUCCEEDED),
         message.optional,
-        _parse_condition(message.when, f"{path}.when", subject) if message.HasField("when") else None,
+        _parse_condition(message.when, f"{path}.when", subject)
+        if message.HasField("when")
+        else None,
         for_each,
         validate.number(message.parallelism, f"{path}.parallelism", 0, MAX_PARALLELISM),
         validate.duration(message.signal.timeout_ms, f"{path}.signal.timeout_ms"),
         template=graph.step_of(node).template,
-        max_failures=validate.number(message.max_failures, f"{path}.max_failures", 0, MAX_PARALLELISM)
+        max_failures=validate.number(
+            message.max_failures, f"{path}.max_failures", 0, MAX_PARALLELISM
+        )
         if has_limit
         else None,
         cleanup=cleanup,
@@ -166,7 +208,9 @@ def _parse_condition(message: types_pb2.StepCondition, path: str, subject: str) 
         raise invalid(path, f"{subject} must have all of its comparisons directly in this list")
     if len(listed) > MAX_COMPARISONS:
         raise invalid(path, f"must have at most {MAX_COMPARISONS} conditions, got {len(listed)}")
-    parts = (_parse_comparison(part, f"{path}[{index}]", subject) for index, part in enumerate(listed))
+    parts = (
+        _parse_comparison(part, f"{path}[{index}]", subject) for index, part in enumerate(listed)
+    )
     return Condition(b"", (), negated=bool(message.any), parts=tuple(parts))
 
 

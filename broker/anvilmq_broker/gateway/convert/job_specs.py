@@ -21,7 +21,9 @@ MAX_SHAPES: Final = 1_024
 MAX_SHAPE_BYTES: Final = 1_024
 _SINGLETON: Final = types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH
 _RETAIN: Final = types_pb2.IDEMPOTENCY_MODE_RETAIN
-_RAISE_PAYLOAD_LIMIT: Final = "store it elsewhere and send a reference, or raise ANVILMQ_MAX_PAYLOAD_BYTES"
+_RAISE_PAYLOAD_LIMIT: Final = (
+    "store it elsewhere and send a reference, or raise ANVILMQ_MAX_PAYLOAD_BYTES"
+)
 
 
 ShapeCache = dict[bytes, NewJob]
@@ -29,7 +31,11 @@ ShapeCache = dict[bytes, NewJob]
 
 
 def parse_job_spec(
-    spec: types_pb2.JobSpec, bounds: limits.Limits, shapes: ShapeCache | None = None, *, in_flow: bool = False
+    spec: types_pb2.JobSpec,
+    bounds: limits.Limits,
+    shapes: ShapeCache | None = None,
+    *,
+    in_flow: bool = False,
 ) -> NewJob:
     """Validate a JobSpec and convert it to a NewJob.
 
@@ -81,7 +87,10 @@ def _parse_fields(spec: types_pb2.JobSpec, data: bytes, in_flow: bool) -> NewJob
     if group_id or order_key is not None:
         _validate_group(spec)
     if in_flow and spec.HasField("deduplication"):
-        raise invalid("deduplication", "is not allowed in a flow; set an idempotency key on the root job instead")
+        raise invalid(
+            "deduplication",
+            "is not allowed in a flow; set an idempotency key on the root job instead",
+        )
     content_type, priority, key = spec.content_type, spec.priority, spec.idempotency_key
     delay_ms, run_at_ms = spec.delay_ms, spec.run_at_ms
     expires_at_ms, expires_after_ms = spec.expires_at_ms, spec.expires_after_ms
@@ -129,17 +138,25 @@ def _parse_history(spec: types_pb2.JobSpec, in_flow: bool) -> History:
     if spec.HasField("deduplication"):
         raise invalid("history", "cannot be combined with deduplication; set only one of them")
     attempts = validate.number(spec.history.attempts, "history.attempts", 0, limits.MAX_ATTEMPTS)
-    failure = parse_error(spec.history.failure, "history.failure") if spec.history.HasField("failure") else None
+    failure = (
+        parse_error(spec.history.failure, "history.failure")
+        if spec.history.HasField("failure")
+        else None
+    )
     return History(attempts, failure)
 
 
 def _validate_group(spec: types_pb2.JobSpec) -> None:
     if not spec.group_id:
-        raise invalid("order_key", "orders jobs within a group; set group_id too, or omit order_key")
+        raise invalid(
+            "order_key", "orders jobs within a group; set group_id too, or omit order_key"
+        )
     validate.key(spec.group_id, "group_id")
     validate.instant(spec.order_key, "order_key")
     if spec.lifo:
-        raise invalid("lifo", "cannot be combined with group_id; use a lower order_key to run a job earlier")
+        raise invalid(
+            "lifo", "cannot be combined with group_id; use a lower order_key to run a job earlier"
+        )
 
 
 def _validate_times(spec: types_pb2.JobSpec) -> None:
@@ -150,7 +167,9 @@ def _validate_times(spec: types_pb2.JobSpec) -> None:
     if spec.delay_ms and spec.run_at_ms:
         raise invalid("run_at_ms", "cannot be combined with delay_ms; set only one of them")
     if spec.expires_at_ms and spec.expires_after_ms:
-        raise invalid("expires_after_ms", "cannot be combined with expires_at_ms; set only one of them")
+        raise invalid(
+            "expires_after_ms", "cannot be combined with expires_at_ms; set only one of them"
+        )
     if spec.lifo and (spec.delay_ms or spec.run_at_ms):
         raise invalid("lifo", "cannot be combined with delay_ms or run_at_ms")
 

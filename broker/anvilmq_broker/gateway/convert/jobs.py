@@ -10,7 +10,13 @@ from anvilmq_broker.domain.jobs.checkpoints import visible_time
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef, Node
 from anvilmq_broker.domain.messages.flows import Child
-from anvilmq_broker.domain.messages.jobs import AttemptRecord, ErrorGroup, JobFilter, JobRecord, Wait
+from anvilmq_broker.domain.messages.jobs import (
+    AttemptRecord,
+    ErrorGroup,
+    JobFilter,
+    JobRecord,
+    Wait,
+)
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.checkpoints import append_checkpoints
@@ -39,7 +45,13 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
     for index, state in enumerate(message.states):
         if int(state) not in _STATES:
             raise invalid(f"filter.states[{index}]", "must be a valid job state")
-    for bound in ("created_after", "created_before", "finished_before", "finished_after", "due_before"):
+    for bound in (
+        "created_after",
+        "created_before",
+        "finished_before",
+        "finished_after",
+        "due_before",
+    ):
         validate.instant(getattr(message, f"{bound}_at_ms"), f"filter.{bound}_at_ms")
     if message.custom_ids:
         validate.batch(len(message.custom_ids), "filter.custom_ids", limits.MAX_ADMIN_BATCH)
@@ -57,11 +69,15 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         search=validate.text(message.search, "filter.search", limits.MAX_KEY_BYTES),
         group_id=validate.plain_text(message.group_id, "filter.group_id", limits.MAX_KEY_BYTES),
         allowed=allowed,
-        scheduler=validate.queue(message.scheduler, "filter.scheduler") if message.scheduler else "",
+        scheduler=validate.queue(message.scheduler, "filter.scheduler")
+        if message.scheduler
+        else "",
         flow=_parse_flow_id(message.flow_id, "filter.flow_id") if message.flow_id else None,
         search_contents=message.search_contents,
         error=validate.text(message.error, "filter.error", limits.MAX_REASON_BYTES),
-        error_group=validate.text(message.error_group, "filter.error_group", limits.MAX_REASON_BYTES),
+        error_group=validate.text(
+            message.error_group, "filter.error_group", limits.MAX_REASON_BYTES
+        ),
         retrying=message.retrying,
         prioritized=message.prioritized if message.HasField("prioritized") else None,
         priority=message.priority if message.HasField("priority") else None,
@@ -70,7 +86,8 @@ def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | No
         worker_id=validate.name(message.worker_id, "filter.worker_id") if message.worker_id else "",
         custom_id=validate.plain_text(message.custom_id, "filter.custom_id", limits.MAX_KEY_BYTES),
         custom_ids=frozenset(
-            validate.key(text, f"filter.custom_ids[{n}]") for n, text in enumerate(message.custom_ids)
+            validate.key(text, f"filter.custom_ids[{n}]")
+            for n, text in enumerate(message.custom_ids)
         ),
     )
 

@@ -27,9 +27,13 @@ def parse_owner(message: types_pb2.Owner, field: str) -> Owner:
         if not getattr(message, part):
             raise required(f"{field}.{part}")
     for part in ("kind", "namespace", "name"):
-        # Error messages include these values in a kubectl command, so they must be safe to paste into a shell.
+        # Error messages include these values in a kubectl command, so they must be safe to paste
+        # into a shell.
         if _RESOURCE_NAME.fullmatch(getattr(message, part)) is None:
-            raise invalid(f"{field}.{part}", "must be a Kubernetes name of 1 to 253 letters, digits, dots or hyphens")
+            raise invalid(
+                f"{field}.{part}",
+                "must be a Kubernetes name of 1 to 253 letters, digits, dots or hyphens",
+            )
     validate.number(message.generation, f"{field}.generation", 0, limits.MAX_INTEGER)
     return Owner(
         kind=message.kind,
@@ -37,7 +41,9 @@ def parse_owner(message: types_pb2.Owner, field: str) -> Owner:
         name=message.name,
         uid=validate.plain_text(message.uid, f"{field}.uid", limits.MAX_NAME_BYTES),
         generation=message.generation,
-        spec_hash=validate.plain_text(message.spec_hash, f"{field}.spec_hash", limits.MAX_NAME_BYTES),
+        spec_hash=validate.plain_text(
+            message.spec_hash, f"{field}.spec_hash", limits.MAX_NAME_BYTES
+        ),
         manager=validate.plain_text(message.manager, f"{field}.manager", _MAX_OWNER_TEXT),
         retain=message.retain,
     )

@@ -42,12 +42,18 @@ def _parse_encoded(encoded: bytes) -> PolicyPatch:
         raise invalid("policy.max_starts", f"must be at least max_attempts ({max_attempts})")
     if policy.ignore_handler_limits:
         options = dict.fromkeys(HANDLER_LIMITS, QUEUE_DEFAULT) | options
-    return PolicyPatch(backoff=parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options)
+    return PolicyPatch(
+        backoff=parse_backoff(policy.backoff) if policy.HasField("backoff") else None, **options
+    )
 
 
 def parse_numbers(message: Message, names: Iterable[str], path: str) -> dict[str, int]:
     """Validate the named job options, and return those that the message sets."""
-    return {name: _parse_number(getattr(message, name), name, path) for name in names if message.HasField(name)}
+    return {
+        name: _parse_number(getattr(message, name), name, path)
+        for name in names
+        if message.HasField(name)
+    }
 
 
 def _parse_number(value: int, name: str, path: str) -> int:
@@ -66,9 +72,15 @@ def parse_retention(policy: types_pb2.JobPolicy, path: str) -> dict[int, Retenti
     """Parse the retention that a worker sends with its settlements, and return it by terminal state."""
     for field, _ in policy.ListFields():
         if field.name not in _RETENTION:
-            raise invalid(f"{path}.{field.name}", f"is not allowed here; set only {', '.join(_RETENTION)}")
+            raise invalid(
+                f"{path}.{field.name}", f"is not allowed here; set only {', '.join(_RETENTION)}"
+            )
     options: dict[str, Any] = parse_numbers(policy, _RETENTION, path)
-    return {int(state): own for state in TERMINAL if (own := Policy(**options).retention(state)) != Retention()}
+    return {
+        int(state): own
+        for state in TERMINAL
+        if (own := Policy(**options).retention(state)) != Retention()
+    }
 
 
 HANDLER_LIMITS: Final = ("max_attempts", "attempt_timeout_ms")
@@ -91,10 +103,14 @@ def parse_backoff(message: types_pb2.Backoff) -> backoff.Backoff:
     default = backoff.DEFAULT
     delay, max_delay, jitter = default.delay_ms, default.max_delay_ms, default.jitter_permille
     if message.HasField("delay_ms"):
-        delay = validate.duration(message.delay_ms, "policy.backoff.delay_ms", limits.MAX_BACKOFF_MS)
+        delay = validate.duration(
+            message.delay_ms, "policy.backoff.delay_ms", limits.MAX_BACKOFF_MS
+        )
         max_delay = max(max_delay, delay)
     if message.HasField("max_delay_ms"):
-        max_delay = validate.duration(message.max_delay_ms, "policy.backoff.max_delay_ms", limits.MAX_BACKOFF_MS)
+        max_delay = validate.duration(
+            message.max_delay_ms, "policy.backoff.max_delay_ms", limits.MAX_BACKOFF_MS
+        )
     if message.HasField("jitter"):
         if not 0 <= message.jitter <= 1:
             raise invalid("policy.backoff.jitter", f"must be between 0 and 1, got {message.jitter}")
@@ -109,7 +125,9 @@ def policy_message(policy: Policy | PolicyPatch) -> types_pb2.JobPolicy:
         max_attempts=None if policy.max_attempts == QUEUE_DEFAULT else policy.max_attempts,
         backoff=None if policy.backoff is None else _backoff_message(policy.backoff),
         lease_ms=policy.lease_ms,
-        attempt_timeout_ms=None if policy.attempt_timeout_ms == QUEUE_DEFAULT else policy.attempt_timeout_ms,
+        attempt_timeout_ms=None
+        if policy.attempt_timeout_ms == QUEUE_DEFAULT
+        else policy.attempt_timeout_ms,
         ignore_handler_limits=QUEUE_DEFAULT in (policy.max_attempts, policy.attempt_timeout_ms),
         max_stalled=policy.max_stalled,
         max_starts=policy.max_starts,

@@ -10,7 +10,12 @@ from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueRecord, QueueSettings
 from anvilmq_broker.domain.queues import groups
 from anvilmq_broker.gateway import limits, validate
-from anvilmq_broker.gateway.convert.common import blocked_message, enum_or_default, format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.common import (
+    blocked_message,
+    enum_or_default,
+    format_job_id,
+    proto_enum,
+)
 from anvilmq_broker.gateway.convert.flows import counts_message
 from anvilmq_broker.gateway.convert.owners import owner_message
 from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
@@ -38,7 +43,9 @@ def parse_settings(config: pb.QueueConfig) -> tuple[QueueSettings, list[str]]:
     }
     for name in ("rate_limit", "group_rate_limit"):
         if config.HasField(name):
-            values[name] = parse_rate_limit(getattr(config, name), f"config.{name}", for_group=name != "rate_limit")
+            values[name] = parse_rate_limit(
+                getattr(config, name), f"config.{name}", for_group=name != "rate_limit"
+            )
     if policy := enum_or_default(pb.GroupFailurePolicy, config.on_group_failure):
         values["on_group_failure"] = policy
     if config.HasField("defaults"):
@@ -95,8 +102,13 @@ def queue_message(record: QueueRecord) -> pb.Queue:
         message.recent.CopyFrom(pb.QueueMetricPoint(**asdict(record.recent)))
     if (wait := record.group_wait) is not None:
         message.group_wait.CopyFrom(
-            pb.GroupWait(group_id=wait.group_id, age_ms=wait.age_ms, holder_job_id=format_job_id(wait.holder))
+            pb.GroupWait(
+                group_id=wait.group_id, age_ms=wait.age_ms, holder_job_id=format_job_id(wait.holder)
+            )
         )
     message.prioritized_count = record.prioritized
-    message.retrying_count, message.retrying_count_is_capped = record.retrying, record.retrying_is_capped
+    message.retrying_count, message.retrying_count_is_capped = (
+        record.retrying,
+        record.retrying_is_capped,
+    )
     return message

@@ -9,10 +9,15 @@ from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import types_pb2
 
 
-def parse_rate_limit(message: types_pb2.RateLimit, field: str, *, for_group: bool = False) -> RateLimit:
+def parse_rate_limit(
+    message: types_pb2.RateLimit, field: str, *, for_group: bool = False
+) -> RateLimit:
     """Validate a rate limit. The window is ignored if `max` is 0, which means no limit."""
     if for_group and message.strict:
-        raise invalid(f"{field}.strict", "is not supported for groups; use a max of 1 to space their jobs evenly")
+        raise invalid(
+            f"{field}.strict",
+            "is not supported for groups; use a max of 1 to space their jobs evenly",
+        )
     if not validate.number(message.max, f"{field}.max", 0, token_bucket.MAX_STARTS):
         return RateLimit()
     return RateLimit(

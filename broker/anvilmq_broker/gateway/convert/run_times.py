@@ -35,7 +35,9 @@ def run_time_message(at_ms: int, time_zone: str) -> flow_service_pb2.RunTime | N
     """Convert the time that a run is for to protobuf, or return None if `at_ms` is 0 because the flow has none."""
     if not at_ms:
         return None
-    return flow_service_pb2.RunTime(at_ms=at_ms, time_zone=time_zone, date=_local_date(at_ms, time_zone))
+    return flow_service_pb2.RunTime(
+        at_ms=at_ms, time_zone=time_zone, date=_local_date(at_ms, time_zone)
+    )
 
 
 def _local_date(at_ms: int, time_zone: str) -> str:

@@ -44,36 +44,56 @@ def parse_scheduler(scheduler: pb.Scheduler, bounds: limits.Limits) -> Scheduler
     return parse_scheduler_spec(scheduler.spec, "scheduler.spec", bounds)
 
 
-def parse_scheduler_spec(message: pb.SchedulerSpec, field: str, bounds: limits.Limits) -> SchedulerSpec:
+def parse_scheduler_spec(
+    message: pb.SchedulerSpec, field: str, bounds: limits.Limits
+) -> SchedulerSpec:
     """Parse a scheduler spec and fill in its defaults. `field` is the path of the spec in the request."""
     timing = parse_schedule(message, f"{field}.schedule")
-    runs = message.max_catch_up_runs if message.HasField("max_catch_up_runs") else DEFAULT_CATCH_UP_RUNS
-    if message.latest_waits and (message.HasField("flow") or message.catch_up == pb.CATCH_UP_POLICY_ALL):
+    runs = (
+        message.max_catch_up_runs
+        if message.HasField("max_catch_up_runs")
+        else DEFAULT_CATCH_UP_RUNS
+    )
+    if message.latest_waits and (
+        message.HasField("flow") or message.catch_up == pb.CATCH_UP_POLICY_ALL
+    ):
         raise invalid(
-            f"{field}.latest_waits", "cannot be combined with a flow or with catching up on all runs; omit it"
+            f"{field}.latest_waits",
+            "cannot be combined with a flow or with catching up on all runs; omit it",
         )
     return msgspec.structs.replace(
         timing,
         overdue_after_ms=validate.duration(message.overdue_after_ms, f"{field}.overdue_after_ms"),
         latest_waits=message.latest_waits,
-        job=_parse_job_target(message, field, bounds) if message.WhichOneof("target") != "flow" else None,
-        flow=_parse_flow_target(message.flow, f"{field}.flow") if message.WhichOneof("target") == "flow" else None,
+        job=_parse_job_target(message, field, bounds)
+        if message.WhichOneof("target") != "flow"
+        else None,
+        flow=_parse_flow_target(message.flow, f"{field}.flow")
+        if message.WhichOneof("target") == "flow"
+        else None,
         concurrency_policy=Concurrency(
             enum_or_default(pb.ConcurrencyPolicy, message.concurrency_policy) or Concurrency.ALLOW
         ),
         catch_up=CatchUp(enum_or_default(pb.CatchUpPolicy, message.catch_up) or CatchUp.LATEST),
         max_catch_up_runs=validate.number(runs, f"{field}.max_catch_up_runs", 1, MAX_CATCH_UP_RUNS),
-        starting_deadline_ms=validate.duration(message.starting_deadline_ms, f"{field}.starting_deadline_ms"),
+        starting_deadline_ms=validate.duration(
+            message.starting_deadline_ms, f"{field}.starting_deadline_ms"
+        ),
         suspended=message.suspended if message.HasField("suspended") else None,
-        description=validate.text(message.description, f"{field}.description", limits.MAX_DESCRIPTION_BYTES),
+        description=validate.text(
+            message.description, f"{field}.description", limits.MAX_DESCRIPTION_BYTES
+        ),
     )
 
 
-def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str) -> SchedulerSpec:
+def parse_schedule(
+    message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field: str
+) -> SchedulerSpec:
     """Parse the `schedule` field of a message into a spec that has no job or flow.
 
     Raises:
-        Rejected: The schedule is invalid (SCHEDULE_INVALID) or its time zone is unknown (TIME_ZONE_UNKNOWN).
+        Rejected: The schedule is invalid (SCHEDULE_INVALID) or its time zone is unknown
+            (TIME_ZONE_UNKNOWN).
     """
     if not message.HasField("schedule"):
         raise schedule_invalid(field, "is required; set its cron or every_ms field")
@@ -94,16 +114,22 @@ def parse_schedule(message: pb.SchedulerSpec | pb.PreviewScheduleRequest, field:
 
 def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
     if requested.offset_ms:
-        raise schedule_invalid(f"{field}.offset_ms", "applies only to every_ms; omit it when using cron")
+        raise schedule_invalid(
+            f"{field}.offset_ms", "applies only to every_ms; omit it when using cron"
+        )
     parsed = schedule.parse_cron(requested.cron, requested.time_zone)
     return SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name)
 
 
 def _parse_interval(requested: pb.Schedule, field: str) -> SchedulerSpec:
     if requested.time_zone:
-        raise schedule_invalid(f"{field}.time_zone", "applies only to cron, because intervals use UTC; omit time_zone")
+        raise schedule_invalid(
+            f"{field}.time_zone", "applies only to cron, because intervals use UTC; omit time_zone"
+        )
     if requested.every_ms > limits.MAX_DURATION_MS:
-        raise schedule_invalid(f"{field}.every_ms", f"must be at most 100 years, got {requested.every_ms} ms")
+        raise schedule_invalid(
+            f"{field}.every_ms", f"must be at most 100 years, got {requested.every_ms} ms"
+        )
     parsed = schedule.parse_every(requested.every_ms, requested.offset_ms)
     return SchedulerSpec(every_ms=parsed.every_ms, offset_ms=parsed.offset_ms)
 
@@ -112,7 +138,9 @@ def _with_bounds(spec: SchedulerSpec, requested: pb.Schedule, field: str) -> Sch
     for name, maximum in _SCHEDULE_RANGES.items():
         value = getattr(requested, name)
         if not 0 <= value <= maximum:
-            raise schedule_invalid(f"{field}.{name}", f"must be between 0 and {maximum}, got {value}")
+            raise schedule_invalid(
+                f"{field}.{name}", f"must be between 0 and {maximum}, got {value}"
+            )
     if requested.end_at_ms and requested.end_at_ms < requested.start_at_ms:
         raise schedule_invalid(f"{field}.end_at_ms", "must not be earlier than start_at_ms")
     return msgspec.structs.replace(
@@ -166,17 +194,27 @@ def _parse_flow_target(target: pb.FlowTarget, field: str) -> FlowTarget:
         try:
             msgspec.json.decode(text, type=dict[str, Any])
         except (msgspec.DecodeError, RecursionError):
-            raise parameter_invalid(f"{field}.parameters_json", "must be a JSON object, such as {}") from None
+            raise parameter_invalid(
+                f"{field}.parameters_json", "must be a JSON object, such as {}"
+            ) from None
     completed, failed = (
-        validate.number(getattr(target.history, count), f"{field}.history.{count}", 0, retention.MAX_COUNT)
+        validate.number(
+            getattr(target.history, count), f"{field}.history.{count}", 0, retention.MAX_COUNT
+        )
         for count in ("completed", "failed")
     )
     return FlowTarget(name, text, (completed, failed) if target.HasField("history") else None)
 
 
 def _flow_target_message(target: FlowTarget) -> pb.FlowTarget:
-    history = None if target.history is None else {"completed": target.history[0], "failed": target.history[1]}
-    return pb.FlowTarget(template=target.template, parameters_json=target.parameters_json, history=history)
+    history = (
+        None
+        if target.history is None
+        else {"completed": target.history[0], "failed": target.history[1]}
+    )
+    return pb.FlowTarget(
+        template=target.template, parameters_json=target.parameters_json, history=history
+    )
 
 
 def scheduler_message(record: SchedulerRecord) -> pb.Scheduler:

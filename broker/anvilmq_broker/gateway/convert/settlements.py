@@ -64,12 +64,16 @@ class SettlementParser:
         return Settlement(number, self._created_ms, token, _COMPLETE, result, content_type)
 
 
-def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref: LeaseRef) -> Settlement:
+def _parse_other_outcome(
+    item: worker_service_pb2.Settlement, outcome: int, ref: LeaseRef
+) -> Settlement:
     """Validate and convert a worker's settlement whose outcome is anything but COMPLETE."""
     if outcome == worker_service_pb2.SETTLE_OUTCOME_FAIL:
         retry_after = None
         if item.HasField("retry_after_ms"):
-            retry_after = validate.duration(item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS)
+            retry_after = validate.duration(
+                item.retry_after_ms, "retry_after_ms", limits.MAX_BACKOFF_MS
+            )
         error = parse_error(item.error) if item.HasField("error") else None
         return Settlement(
             ref.number, ref.created_ms, ref.token, SettleOutcome.FAIL,
@@ -91,7 +95,8 @@ def _parse_other_outcome(item: worker_service_pb2.Settlement, outcome: int, ref:
             hold=item.hold,
             timed_out=item.timed_out,
             discards_path=item.discards_path,
-            # Older workers do not send this field, and report a missing handler only in their reason.
+            # Older workers do not send this field, and report a missing handler only in their
+            # reason.
             no_handler=item.no_handler if item.HasField("no_handler") else "no handler" in reason,
             discarded_failures=parse_discarded(item.discarded_failures),
         )
@@ -122,10 +127,19 @@ def _check_result(result: bytes, content_type: str, max_bytes: int) -> str:
 def parse_error(message: types_pb2.JobError, field: str = "error") -> ErrorInfo:
     """Validate an error, and truncate its parts to their limits."""
     if message.details_json:
-        validate.json_text(message.details_json, f"{field}.details_json", limits.MAX_ERROR_DETAILS_BYTES)
+        validate.json_text(
+            message.details_json, f"{field}.details_json", limits.MAX_ERROR_DETAILS_BYTES
+        )
     return ErrorInfo(
-        validate.truncate(validate.without_nul(message.type, f"{field}.type"), limits.MAX_ERROR_TYPE_BYTES),
-        validate.truncate(validate.without_nul(message.message, f"{field}.message"), limits.MAX_ERROR_MESSAGE_BYTES),
-        validate.truncate_start(validate.without_nul(message.stack, f"{field}.stack"), limits.MAX_ERROR_STACK_BYTES),
+        validate.truncate(
+            validate.without_nul(message.type, f"{field}.type"), limits.MAX_ERROR_TYPE_BYTES
+        ),
+        validate.truncate(
+            validate.without_nul(message.message, f"{field}.message"),
+            limits.MAX_ERROR_MESSAGE_BYTES,
+        ),
+        validate.truncate_start(
+            validate.without_nul(message.stack, f"{field}.stack"), limits.MAX_ERROR_STACK_BYTES
+        ),
         message.details_json,
     )

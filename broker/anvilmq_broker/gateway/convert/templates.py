@@ -45,7 +45,9 @@ def parse_template(parser: FlowParser, template: pb.FlowTemplate) -> TemplateSpe
         raise required("template.root")
     if len(template.parameters) > MAX_PARAMETERS:
         raise too_many_entries("template.parameters", len(template.parameters), MAX_PARAMETERS)
-    description = validate.text(template.description, "template.description", limits.MAX_DESCRIPTION_BYTES)
+    description = validate.text(
+        template.description, "template.description", limits.MAX_DESCRIPTION_BYTES
+    )
     declared = [
         _parse_parameter(parameter, f"template.parameters[{index}]")
         for index, parameter in enumerate(template.parameters)
@@ -60,11 +62,20 @@ def parse_template(parser: FlowParser, template: pb.FlowTemplate) -> TemplateSpe
             raise
         raise Rejected(replace(error.rejection, reason="TEMPLATE_INVALID")) from None
     if template.update_policy not in pb.UpdatePolicy.values():
-        raise invalid("template.update_policy", "must be UPDATE_POLICY_ALL_RUNS or UPDATE_POLICY_NEW_RUNS")
+        raise invalid(
+            "template.update_policy", "must be UPDATE_POLICY_ALL_RUNS or UPDATE_POLICY_NEW_RUNS"
+        )
     pins_runs = template.update_policy == pb.UPDATE_POLICY_NEW_RUNS
-    if (version := validate.plain_text(template.version, "template.version", MAX_VERSION_BYTES)) and not pins_runs:
-        raise invalid("template.version", "needs updatePolicy: NewRuns, so that an edit cannot change a run's version")
-    return TemplateSpec(nodes, declared, description, pins_runs, version, _parse_concurrency(template))
+    if (
+        version := validate.plain_text(template.version, "template.version", MAX_VERSION_BYTES)
+    ) and not pins_runs:
+        raise invalid(
+            "template.version",
+            "needs updatePolicy: NewRuns, so that an edit cannot change a run's version",
+        )
+    return TemplateSpec(
+        nodes, declared, description, pins_runs, version, _parse_concurrency(template)
+    )
 
 
 def _parse_concurrency(template: pb.FlowTemplate) -> RunLimit | None:
@@ -128,7 +139,9 @@ def template_message(record: TemplateRecord) -> pb.FlowTemplate:
         message.root.CopyFrom(template_tree_message(record.spec.nodes))
     if (limit := record.spec.concurrency) is not None:
         message.concurrency.CopyFrom(
-            pb.TemplateConcurrency(limit=limit.limit, key=limit.key, name=limit.name, timeout_ms=limit.timeout_ms)
+            pb.TemplateConcurrency(
+                limit=limit.limit, key=limit.key, name=limit.name, timeout_ms=limit.timeout_ms
+            )
         )
     if record.owner is not None:
         message.owner.CopyFrom(owner_message(record.owner))

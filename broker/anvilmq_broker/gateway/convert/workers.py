@@ -9,13 +9,19 @@ from anvilmq_broker.domain.messages.attempts import WorkerIdentity
 from anvilmq_broker.domain.messages.workers import HandlerLimits, Pool, WorkerRecord
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth.tokens import Caller
-from anvilmq_broker.gateway.convert.policies import HANDLER_LIMITS, parse_lease_options, parse_numbers
+from anvilmq_broker.gateway.convert.policies import (
+    HANDLER_LIMITS,
+    parse_lease_options,
+    parse_numbers,
+)
 from anvilmq_broker.gateway.convert.rate_limits import parse_rate_limit
 from anvilmq_broker.gateway.errors import too_many_entries
 from anvilmq_proto.v1 import worker_service_pb2
 
 
-def parse_worker(worker: worker_service_pb2.WorkerIdentity, caller: Caller, field: str = "worker") -> WorkerIdentity:
+def parse_worker(
+    worker: worker_service_pb2.WorkerIdentity, caller: Caller, field: str = "worker"
+) -> WorkerIdentity:
     """Parse a worker's description of itself, and scope its ID to the caller."""
     worker_id = validate.name(worker.worker_id, f"{field}.worker_id")
     details = (worker.name, worker.pod, worker.node, worker.sdk, worker.sdk_version)
@@ -29,13 +35,32 @@ def parse_pool(message: worker_service_pb2.Pool, field: str) -> Pool:
     validate.number(message.id, f"{field}.id", 1, 0xFFFF_FFFF)
     validate.batch(len(message.queues), f"{field}.queues", limits.MAX_POOL_QUEUES, too_many_entries)
     validate.number(message.concurrency, f"{field}.concurrency", 0, 0x7FFF_FFFF)
-    queues = [validate.queue(queue, f"{field}.queues[{index}]") for index, queue in enumerate(message.queues)]
+    queues = [
+        validate.queue(queue, f"{field}.queues[{index}]")
+        for index, queue in enumerate(message.queues)
+    ]
     if message.handlers:
-        validate.batch(len(message.handlers), f"{field}.handlers", limits.MAX_POOL_HANDLERS, too_many_entries)
-    handlers = [_parse_handler(handler, f"{field}.handlers[{index}]") for index, handler in enumerate(message.handlers)]
+        validate.batch(
+            len(message.handlers), f"{field}.handlers", limits.MAX_POOL_HANDLERS, too_many_entries
+        )
+    handlers = [
+        _parse_handler(handler, f"{field}.handlers[{index}]")
+        for index, handler in enumerate(message.handlers)
+    ]
     limit = parse_rate_limit(message.rate_limit, f"{field}.rate_limit")
-    strict_limit, leases = replace(limit, strict=bool(limit.max)), parse_lease_options(message, field)
-    return Pool(message.id, queues, message.concurrency, handlers, leases, strict_limit, message.report_failures)
+    strict_limit, leases = (
+        replace(limit, strict=bool(limit.max)),
+        parse_lease_options(message, field),
+    )
+    return Pool(
+        message.id,
+        queues,
+        message.concurrency,
+        handlers,
+        leases,
+        strict_limit,
+        message.report_failures,
+    )
 
 
 def _parse_handler(message: worker_service_pb2.HandlerLimits, field: str) -> HandlerLimits:

@@ -24,7 +24,8 @@ class RequestBudget:
         self._workers = FairShare(SHARED_BYTES)
         self._others = FairShare(SHARED_BYTES)
         self._max_overhead = max(
-            expansion.MAX_OVERHEAD_BYTES, limits.max_flow_bulk * limits.max_flow_nodes * _BYTES_PER_FLOW_NODE
+            expansion.MAX_OVERHEAD_BYTES,
+            limits.max_flow_bulk * limits.max_flow_nodes * _BYTES_PER_FLOW_NODE,
         )
 
     def take(self, method: Method, data: bytes, source: str) -> int:
@@ -36,7 +37,8 @@ class RequestBudget:
         scan_limit = self._max_overhead if free >= MAX_MESSAGE_BYTES else free - len(data)
         overhead = expansion.estimate_overhead(method.request, data, scan_limit)
         expansion.check(overhead, self._max_overhead)
-        # Cap the counted size, so that the largest request leaves some of the budget for other connections.
+        # Cap the counted size, so that the largest request leaves some of the budget for other
+        # connections.
         size = min(len(data) + overhead, MAX_MESSAGE_BYTES)
         if not share.admits(source, size):
             raise low_memory() if share is self._workers else overloaded()

@@ -31,16 +31,25 @@ class Connections:
         self._descriptors = self._other_descriptors = 0
         self._counted_ms = self._warned_ms = -math.inf
         self._remedy = "raise ANVILMQ_GATEWAY_MEMORY or the container's memory limit"
-        descriptors = _raise_descriptor_limit(usage.max_connections + RESERVED_DESCRIPTORS) - RESERVED_DESCRIPTORS
+        descriptors = (
+            _raise_descriptor_limit(usage.max_connections + RESERVED_DESCRIPTORS)
+            - RESERVED_DESCRIPTORS
+        )
         if descriptors < usage.max_connections:
-            usage.max_connections, self._remedy = max(1, descriptors), "raise the limit on open files (ulimit -n)"
+            usage.max_connections, self._remedy = (
+                max(1, descriptors),
+                "raise the limit on open files (ulimit -n)",
+            )
 
     def check(self, now_ms: float) -> None:
         """Update the count, and log a warning if new clients are being turned away."""
         usage, descriptors = self._usage, sockets.count_descriptors()
-        # Examining every socket is slow, so usually assume that only the number of clients has changed.
+        # Examining every socket is slow, so usually assume that only the number of clients has
+        # changed.
         is_cheap = descriptors <= RESERVED_DESCRIPTORS and descriptors != self._descriptors
-        may_be_full = descriptors >= usage.max_connections and now_ms >= self._counted_ms + _INTERVAL_MS
+        may_be_full = (
+            descriptors >= usage.max_connections and now_ms >= self._counted_ms + _INTERVAL_MS
+        )
         if is_cheap or may_be_full:
             connections = sockets.count_connections(self._port)
             if sockets.count_descriptors() == descriptors:
@@ -48,7 +57,9 @@ class Connections:
             if may_be_full:
                 self._counted_ms = now_ms
         self._descriptors, self._count = descriptors, max(0, descriptors - self._other_descriptors)
-        usage.peak_connections = max(usage.peak_connections, min(self._count, usage.max_connections))
+        usage.peak_connections = max(
+            usage.peak_connections, min(self._count, usage.max_connections)
+        )
         if self._count >= usage.max_connections and now_ms >= self._warned_ms + _INTERVAL_MS:
             self._warned_ms = now_ms
             text = f"this gateway is closing new connections; {self._remedy}, or raise ANVILMQ_GATEWAYS"
@@ -59,7 +70,9 @@ class Connections:
         count = Gauge("anvilmq_connections", "Open client connections. Linux only.", "process")
         count.set(self._count, (process,))
         limit = Gauge(
-            "anvilmq_connection_limit", "Number of connections at which a gateway closes new ones.", "process"
+            "anvilmq_connection_limit",
+            "Number of connections at which a gateway closes new ones.",
+            "process",
         )
         limit.set(self._usage.max_connections, (process,))
         return [count.family(), limit.family()]
@@ -68,7 +81,9 @@ class Connections:
 def _raise_descriptor_limit(wanted: int) -> int:
     """Raise the soft limit on open files, which is often only 1,024. Return how many of `wanted` are available."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    soft, hard = (wanted if limit == resource.RLIM_INFINITY else min(limit, wanted) for limit in limits)
+    soft, hard = (
+        wanted if limit == resource.RLIM_INFINITY else min(limit, wanted) for limit in limits
+    )
     if soft < hard:
         with suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, limits[1]))

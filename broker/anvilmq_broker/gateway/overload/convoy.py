@@ -15,7 +15,8 @@ MAX_WAIT_S: Final = 0.005
 class Convoy:
     """Holds calls that have been read while more are being read, and then releases them together.
 
-    The gateway reads only two calls at a time. Without this, the engine would commit each pair separately.
+    The gateway reads only two calls at a time. Without this, the engine would commit each pair
+    separately.
     """
 
     def __init__(self, call_later: CallLater) -> None:

@@ -1,7 +1,8 @@
 """Estimates the memory that a protobuf message needs before it is parsed.
 
-An empty list entry takes two bytes on the wire and hundreds in memory, so a request within the size limit could expand
-to gigabytes before its lists are validated. The protobuf library has no limit for this.
+An empty list entry takes two bytes on the wire and hundreds in memory, so a request within the size
+limit could expand to gigabytes before its lists are validated. The protobuf library has no limit
+for this.
 """
 
 from __future__ import annotations
@@ -49,7 +50,11 @@ def check(overhead: int, limit: int) -> None:
     """Raise Rejected if an estimated overhead exceeds the limit."""
     if overhead > limit:
         raise batch_too_large(
-            "request", overhead, limit, "bytes", "this is its parsed size, so send fewer list entries"
+            "request",
+            overhead,
+            limit,
+            "bytes",
+            "this is its parsed size, so send fewer list entries",
         )
 
 
@@ -83,7 +88,9 @@ def estimate_overhead(message_type: type[Message], data: bytes, limit: int) -> i
 @cache
 def _fields(descriptor: Descriptor) -> dict[int, _Field]:
     return {
-        field.number: _Field(_MESSAGE_BYTES, message, 0 if _has_lists(message) else _SMALL_LEAF_BYTES)
+        field.number: _Field(
+            _MESSAGE_BYTES, message, 0 if _has_lists(message) else _SMALL_LEAF_BYTES
+        )
         for field in descriptor.fields
         if (message := field.message_type) is not None and not message.GetOptions().map_entry
     }

@@ -1,6 +1,7 @@
 """Decides when to read a client's next message. Until then, HTTP/2 flow control keeps the message at the client.
 
-A slot is permission to transfer one message. RPCs are divided by type into lanes, each with its own read slots.
+A slot is permission to transfer one message. RPCs are divided by type into lanes, each with its own
+read slots.
 """
 
 from __future__ import annotations
@@ -121,7 +122,11 @@ class Intake:
         while True:
             sender = self._senders.get(source, _Sender.NEW)
             slots = self._slots[lane, sender]
-            if self.usage.memory_is_high and slots.waiting >= MAX_WAITING_UNDER_PRESSURE and slots.is_waiting(source):
+            if (
+                self.usage.memory_is_high
+                and slots.waiting >= MAX_WAITING_UNDER_PRESSURE
+                and slots.is_waiting(source)
+            ):
                 raise lane.rejection()
             permit = await slots.acquire(source)
             # Queue again if the connection sent a large message while this call was waiting.

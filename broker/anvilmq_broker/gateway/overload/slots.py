@@ -88,7 +88,8 @@ class Slots:
     def _revoke_slow(self) -> None:
         """Free the slots of slow transfers, which continue without them.
 
-        Unless memory use is high, each one adds a temporary slot, so that a crowd of idle clients is cleared quickly.
+        Unless memory use is high, each one adds a temporary slot, so that a crowd of idle clients
+        is cleared quickly.
         """
         self._check_scheduled = False
         high = self._usage.memory_is_high

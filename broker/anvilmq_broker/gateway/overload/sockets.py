@@ -49,10 +49,12 @@ def disconnect(port: int, sources: Collection[str]) -> None:
 def _connections(port: int) -> Iterator[tuple[str, socket.socket]]:
     for entry in Path("/proc/self/fd").glob("*"):
         with suppress(OSError):
-            # Skip files, because closing a duplicate descriptor would release the process's locks on them.
+            # Skip files, because closing a duplicate descriptor would release the process's locks
+            # on them.
             if not entry.is_socket():
                 continue
-            # Use a duplicate, because gRPC's threads can close the descriptor and reuse its number at any time.
+            # Use a duplicate, because gRPC's threads can close the descriptor and reuse its number
+            # at any time.
             with socket.fromfd(int(entry.name), socket.AF_INET6, socket.SOCK_STREAM) as connection:
                 address = connection.getsockname()
                 if isinstance(address, tuple) and address[1] == port:

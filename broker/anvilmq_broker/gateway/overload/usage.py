@@ -26,22 +26,30 @@ STALLED_S: Final = 10.0
 class Usage:
     """The resources that clients hold in one gateway. Its limits are proportional to `memory_bytes`.
 
-    If `grows` is set, the memory for connections is added to `memory_bytes`. Otherwise it is taken out of it.
+    If `grows` is set, the memory for connections is added to `memory_bytes`. Otherwise it is taken
+    out of it.
 
     Attributes:
-        peak_connections: The most connections that have been open at once. Their memory may not have been returned.
-        memory_is_high: Whether the gateway should buffer as little as possible. The watchdog sets this.
+        peak_connections: The most connections that have been open at once. Their memory may not
+            have been returned.
+        memory_is_high: Whether the gateway should buffer as little as possible. The watchdog sets
+            this.
         consumed: Bytes read from each connection since the watchdog last reset the count.
         disconnected: The connections that the watchdog has closed since then.
         unread: Bytes of large responses that each connection has yet to read.
         disconnect: Closes client connections. It does nothing unless a watchdog is running.
     """
 
-    def __init__(self, memory_bytes: int = DEFAULT_MEMORY_BYTES, *, grows: bool = False, tls: bool = False) -> None:
+    def __init__(
+        self, memory_bytes: int = DEFAULT_MEMORY_BYTES, *, grows: bool = False, tls: bool = False
+    ) -> None:
         self.memory_bytes = memory_bytes
         self._grows = grows
         self._connection_bytes = TLS_CONNECTION_BYTES if tls else CONNECTION_BYTES
-        fitting = max(memory_bytes // (256 * KIB), (memory_bytes - MIN_REQUEST_BYTES) // self._connection_bytes)
+        fitting = max(
+            memory_bytes // (256 * KIB),
+            (memory_bytes - MIN_REQUEST_BYTES) // self._connection_bytes,
+        )
         self.max_connections = max(fitting, MAX_GROWING_CONNECTIONS) if grows else fitting
         self.peak_connections = 0
         self.max_calls = memory_bytes // (128 * KIB)
@@ -69,7 +77,8 @@ class Usage:
     def open_call(self, source: str, *, long_lived: bool) -> bool:
         """Count a new call, or return False if there is no capacity for it.
 
-        Long polls and watches get only part of the capacity, because they may be waiting for other calls.
+        Long polls and watches get only part of the capacity, because they may be waiting for other
+        calls.
         """
         count = self._calls.get(source, 0)
         if not count:
@@ -95,7 +104,9 @@ class Usage:
         if size <= SMALL_RESPONSE_BYTES or self.unread.total() < limit:
             return True
         now_s = time.monotonic()
-        if stalled := {name: now_s for name, at_s in self._last_progress_s.items() if now_s - at_s >= STALLED_S}:
+        if stalled := {
+            name: now_s for name, at_s in self._last_progress_s.items() if now_s - at_s >= STALLED_S
+        }:
             self._last_progress_s |= stalled
             self.disconnect(stalled)
         return False

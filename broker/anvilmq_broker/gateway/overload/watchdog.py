@@ -57,7 +57,8 @@ class Watchdog:
         signal.signal(signal.SIGPROF, signal.SIG_IGN)
 
     def _on_timer(self, *_: object) -> None:
-        # This can interrupt any Python code. The timer is restarted last, so that checks cannot interrupt each other.
+        # This can interrupt any Python code. The timer is restarted last, so that checks cannot
+        # interrupt each other.
         try:
             set_aside, limit = self._usage.connections_bytes, self._usage.request_bytes
             resident = heap.resident_bytes() - set_aside
@@ -74,11 +75,16 @@ class Watchdog:
     def check(self, resident: int) -> None:
         """Respond to a measurement of resident memory, excluding what is set aside for connections."""
         usage = self._usage
-        high = resident > usage.request_bytes * HIGH - (_HYSTERESIS_BYTES if usage.memory_is_high else 0)
+        high = resident > usage.request_bytes * HIGH - (
+            _HYSTERESIS_BYTES if usage.memory_is_high else 0
+        )
         usage.memory_is_high = high
         self._checks += 1
-        # Restart the count from time to time, to discard protocol overhead and the entries of closed connections.
-        if (not high and self._checks >= _CHECKS_PER_BASELINE) or len(usage.consumed) > 4 * usage.max_connections:
+        # Restart the count from time to time, to discard protocol overhead and the entries of
+        # closed connections.
+        if (not high and self._checks >= _CHECKS_PER_BASELINE) or len(
+            usage.consumed
+        ) > 4 * usage.max_connections:
             self._baseline, usage.consumed = Counter(sockets.bytes_received(self._port)), Counter()
             usage.disconnected, self._checks = set(), 0
         self._lowest_since_shed = min(resident, self._lowest_since_shed)

@@ -20,7 +20,9 @@ from anvilmq_broker.gateway.services.jobs import find_ref
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 
 
-async def list_approvals(context: Context, call: Call, request: pb.ListApprovalsRequest) -> pb.ListApprovalsResponse:
+async def list_approvals(
+    context: Context, call: Call, request: pb.ListApprovalsRequest
+) -> pb.ListApprovalsResponse:
     """Return a page of the approvals that are waiting in the caller's queues."""
     query = ListApprovals(
         validate.queue(request.queue) if request.queue else "",
@@ -32,25 +34,44 @@ async def list_approvals(context: Context, call: Call, request: pb.ListApprovals
     )
     page = await context.query(query, ApprovalPage)
     return pb.ListApprovalsResponse(
-        approvals=map(_approval_message, page.approvals), next_page_token=context.pages.token(request, page.next)
+        approvals=map(_approval_message, page.approvals),
+        next_page_token=context.pages.token(request, page.next),
     )
 
 
-async def decide_approval(context: Context, call: Call, request: pb.DecideApprovalRequest) -> pb.DecideApprovalResponse:
+async def decide_approval(
+    context: Context, call: Call, request: pb.DecideApprovalRequest
+) -> pb.DecideApprovalResponse:
     """Approve or reject a step."""
     if (verdict := request.WhichOneof("verdict")) is None:
-        raise invalid("approve_json", "is required unless reject_reason is set; one of them must give the decision")
+        raise invalid(
+            "approve_json",
+            "is required unless reject_reason is set; one of them must give the decision",
+        )
     step = validate.text(request.step, "step", limits.MAX_REASON_BYTES)
-    value = validate.json_text(request.approve_json or "true", "approve_json", limits.MAX_SIGNAL_BYTES)
-    reason = validate.text(request.reject_reason, "reject_reason", limits.MAX_REASON_BYTES) or "rejected"
+    value = validate.json_text(
+        request.approve_json or "true", "approve_json", limits.MAX_SIGNAL_BYTES
+    )
+    reason = (
+        validate.text(request.reject_reason, "reject_reason", limits.MAX_REASON_BYTES) or "rejected"
+    )
     started_at_ms = validate.instant(request.if_started_at_ms, "if_started_at_ms")
     ref = await find_ref(context, call, request.job_id)
     approved = verdict == "approve_json"
     command = DecideApproval(
-        ref, step, approved, value.encode(), reason, call.caller.token_name, started_at_ms, call.allowed
+        ref,
+        step,
+        approved,
+        value.encode(),
+        reason,
+        call.caller.token_name,
+        started_at_ms,
+        call.allowed,
     )
     result = await context.submit(command, Decided, call.source)
-    return pb.DecideApprovalResponse(decision=decision_message(result.decision), existing=result.existing)
+    return pb.DecideApprovalResponse(
+        decision=decision_message(result.decision), existing=result.existing
+    )
 
 
 def _approval_message(approval: Approval) -> pb.Approval:

@@ -16,7 +16,9 @@ _MAX_BYTES: Final = 2 << 20
 _MAX_ENTRIES: Final = 1_000
 
 
-async def broadcast(context: Context, call: Call, request: pb.BroadcastRequest) -> pb.BroadcastResponse:
+async def broadcast(
+    context: Context, call: Call, request: pb.BroadcastRequest
+) -> pb.BroadcastResponse:
     """Send messages to a topic's readers."""
     queues, scopes = _queues(call, request.queues), tuple(sorted(set(request.scopes)))
     if bool(queues) == bool(scopes) or not set(scopes) <= set(SCOPES):
@@ -26,17 +28,27 @@ async def broadcast(context: Context, call: Call, request: pb.BroadcastRequest) 
     if (size := sum(map(len, request.messages))) > _MAX_BYTES:
         raise payload_too_large("messages", size, _MAX_BYTES)
     topic, allowed = validate.key(request.topic, "topic"), call.caller.patterns(scopes)
-    page = await context.query(Broadcast(topic, list(request.messages), queues, list(scopes), allowed), BroadcastPage)
-    return pb.BroadcastResponse(cursor=page.cursor, queue_patterns=["*"] if allowed is None else allowed)
+    page = await context.query(
+        Broadcast(topic, list(request.messages), queues, list(scopes), allowed), BroadcastPage
+    )
+    return pb.BroadcastResponse(
+        cursor=page.cursor, queue_patterns=["*"] if allowed is None else allowed
+    )
 
 
-async def read_broadcasts(context: Context, call: Call, request: pb.ReadBroadcastsRequest) -> pb.ReadBroadcastsResponse:
+async def read_broadcasts(
+    context: Context, call: Call, request: pb.ReadBroadcastsRequest
+) -> pb.ReadBroadcastsResponse:
     """Return the messages after a cursor, or wait for the next ones."""
     queues, topic = _queues(call, request.queues), validate.key(request.topic, "topic")
     after = validate.number(request.cursor, "cursor", 0, limits.MAX_INTEGER)
     requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
-    query = ReadBroadcasts(topic, after, call.wait_ms(requested_ms, context.clock.monotonic_ms()), queues, call.allowed)
-    page = await context.long_poll(context.query(query, BroadcastPage), lambda: call.reauthorize(queues))
+    query = ReadBroadcasts(
+        topic, after, call.wait_ms(requested_ms, context.clock.monotonic_ms()), queues, call.allowed
+    )
+    page = await context.long_poll(
+        context.query(query, BroadcastPage), lambda: call.reauthorize(queues)
+    )
     call.reauthorize({*queues, *(queue for item in page.broadcasts for queue in item.queues)})
     response = pb.ReadBroadcastsResponse(cursor=page.cursor)
     for item in page.broadcasts:

@@ -37,10 +37,14 @@ FilterRequest = (
     | job_pb.CancelJobsRequest
     | job_pb.DeleteJobsRequest
 )
-QueueRequest = queue_pb.DrainQueueRequest | queue_pb.CleanQueueRequest | queue_pb.ObliterateQueueRequest
+QueueRequest = (
+    queue_pb.DrainQueueRequest | queue_pb.CleanQueueRequest | queue_pb.ObliterateQueueRequest
+)
 
 
-async def retry_jobs(context: Context, call: Call, request: job_pb.RetryJobsRequest) -> job_pb.RetryJobsResponse:
+async def retry_jobs(
+    context: Context, call: Call, request: job_pb.RetryJobsRequest
+) -> job_pb.RetryJobsResponse:
     """Retry the finished jobs that match a filter."""
     states = _parse_states(request.filter.states or [State.FAILED], TERMINAL)
     check_retry_options(request)
@@ -52,12 +56,18 @@ async def retry_jobs(context: Context, call: Call, request: job_pb.RetryJobsRequ
         skip_compensated=request.skip_compensated,
     )
     result, page = await _run(context, call, request, command)
-    return job_pb.RetryJobsResponse(retried_count=result.changed, **_retry_skip_fields(result), **page)
+    return job_pb.RetryJobsResponse(
+        retried_count=result.changed, **_retry_skip_fields(result), **page
+    )
 
 
-async def redrive_jobs(context: Context, call: Call, request: job_pb.RedriveJobsRequest) -> job_pb.RedriveJobsResponse:
+async def redrive_jobs(
+    context: Context, call: Call, request: job_pb.RedriveJobsRequest
+) -> job_pb.RedriveJobsResponse:
     """Send back the follow-up jobs that match a filter."""
-    states = _parse_states(request.filter.states or [State.WAITING, State.DELAYED, State.FAILED], _INACTIVE)
+    states = _parse_states(
+        request.filter.states or [State.WAITING, State.DELAYED, State.FAILED], _INACTIVE
+    )
     failed_in = request.failed_in and validate.queue(request.failed_in, "failed_in")
     command = BulkBatch(
         BulkAction.REDRIVE,
@@ -66,28 +76,45 @@ async def redrive_jobs(context: Context, call: Call, request: job_pb.RedriveJobs
         skip_compensated=request.skip_compensated,
     )
     result, page = await _run(context, call, request, command)
-    return job_pb.RedriveJobsResponse(redriven_count=result.changed, **_retry_skip_fields(result), **page)
+    return job_pb.RedriveJobsResponse(
+        redriven_count=result.changed, **_retry_skip_fields(result), **page
+    )
 
 
-async def promote_jobs(context: Context, call: Call, request: job_pb.PromoteJobsRequest) -> job_pb.PromoteJobsResponse:
+async def promote_jobs(
+    context: Context, call: Call, request: job_pb.PromoteJobsRequest
+) -> job_pb.PromoteJobsResponse:
     """Promote the delayed jobs that match a filter."""
-    command = BulkBatch(BulkAction.PROMOTE, _job_filter(call, request, [State.DELAYED]), force=request.include_sleeping)
+    command = BulkBatch(
+        BulkAction.PROMOTE,
+        _job_filter(call, request, [State.DELAYED]),
+        force=request.include_sleeping,
+    )
     result, page = await _run(context, call, request, command)
     return job_pb.PromoteJobsResponse(promoted_count=result.changed, **page)
 
 
-async def cancel_jobs(context: Context, call: Call, request: job_pb.CancelJobsRequest) -> job_pb.CancelJobsResponse:
+async def cancel_jobs(
+    context: Context, call: Call, request: job_pb.CancelJobsRequest
+) -> job_pb.CancelJobsResponse:
     """Cancel the unfinished jobs that match a filter."""
     states = _parse_states(request.filter.states or _UNFINISHED, _UNFINISHED)
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
-    command = BulkBatch(BulkAction.CANCEL, _job_filter(call, request, states), reason=reason, force=request.force)
+    command = BulkBatch(
+        BulkAction.CANCEL, _job_filter(call, request, states), reason=reason, force=request.force
+    )
     result, page = await _run(context, call, request, command)
     return job_pb.CancelJobsResponse(
-        cancelled_count=result.changed, signalled_count=result.signalled, skipped_count=result.skipped, **page
+        cancelled_count=result.changed,
+        signalled_count=result.signalled,
+        skipped_count=result.skipped,
+        **page,
     )
 
 
-async def delete_jobs(context: Context, call: Call, request: job_pb.DeleteJobsRequest) -> job_pb.DeleteJobsResponse:
+async def delete_jobs(
+    context: Context, call: Call, request: job_pb.DeleteJobsRequest
+) -> job_pb.DeleteJobsResponse:
     """Delete the jobs that match a filter, and their descendants."""
     states = _parse_states(request.filter.states, list(State) if request.force else _INACTIVE)
     command = BulkBatch(BulkAction.DELETE, _job_filter(call, request, states), force=request.force)
@@ -95,7 +122,9 @@ async def delete_jobs(context: Context, call: Call, request: job_pb.DeleteJobsRe
     return job_pb.DeleteJobsResponse(deleted_count=result.changed, **_skip_fields(result), **page)
 
 
-async def drain_queue(context: Context, call: Call, request: queue_pb.DrainQueueRequest) -> queue_pb.DrainQueueResponse:
+async def drain_queue(
+    context: Context, call: Call, request: queue_pb.DrainQueueRequest
+) -> queue_pb.DrainQueueResponse:
     """Delete a queue's waiting jobs. By default, those that have started before are kept."""
     states = [State.WAITING, State.DELAYED] if request.include_delayed else [State.WAITING]
     command = BulkBatch(
@@ -108,7 +137,9 @@ async def drain_queue(context: Context, call: Call, request: queue_pb.DrainQueue
     return queue_pb.DrainQueueResponse(removed_count=result.changed, **_skip_fields(result), **page)
 
 
-async def clean_queue(context: Context, call: Call, request: queue_pb.CleanQueueRequest) -> queue_pb.CleanQueueResponse:
+async def clean_queue(
+    context: Context, call: Call, request: queue_pb.CleanQueueRequest
+) -> queue_pb.CleanQueueResponse:
     """Delete the jobs in a queue by state and age."""
     job_filter = replace(
         _queue_filter(call, request, _parse_states(request.states, _INACTIVE, "states")),
@@ -143,7 +174,11 @@ async def obliterate_queue(
         keep_for_parent=request.keep_for_parent,
     )
     if request.confirm != request.queue:
-        raise Rejected(Rejection("CONFIRMATION_MISMATCH", f"must be the queue's name, {request.queue!r}", "confirm"))
+        raise Rejected(
+            Rejection(
+                "CONFIRMATION_MISMATCH", f"must be the queue's name, {request.queue!r}", "confirm"
+            )
+        )
     result, page = await _run(context, call, request, command)
     return queue_pb.ObliterateQueueResponse(removed_count=result.changed, **page)
 
@@ -153,12 +188,16 @@ async def _run(
 ) -> tuple[BulkResult, dict[str, Any]]:
     """Run batches until the request's limit is reached. Return their totals and the paging fields of the response.
 
-    The call stops early if it runs out of time, or has collected as many job IDs as a response may list. Skipped jobs do
-    not count towards the limit, so a client that repeats the call without a page token still gets past them.
+    The call stops early if it runs out of time, or has collected as many job IDs as a response may
+    list. Skipped jobs do not count towards the limit, so a client that repeats the call without a
+    page token still gets past them.
     """
-    limit = min(validate.number(request.limit, "limit", 0, limits.MAX_INTEGER), limits.MAX_ADMIN_BATCH)
+    limit = min(
+        validate.number(request.limit, "limit", 0, limits.MAX_INTEGER), limits.MAX_ADMIN_BATCH
+    )
     if limit == 0:
-        # The request has no limit. A dry run only counts jobs, so it may go beyond the usual maximum.
+        # The request has no limit. A dry run only counts jobs, so it may go beyond the usual
+        # maximum.
         limit = limits.MAX_INTEGER if request.dry_run else limits.MAX_ADMIN_BATCH
     started_ms = context.clock.monotonic_ms()
     deadline_ms = started_ms + call.wait_ms(MAX_CALL_MS, started_ms)
@@ -181,9 +220,16 @@ async def _run(
         )
         remaining = limit - total.changed - total.signalled
         listed_ids = len(total.ids) + len(total.handled)
-        if total.next is None or listed_ids >= _MAX_IDS or context.clock.monotonic_ms() >= deadline_ms:
+        if (
+            total.next is None
+            or listed_ids >= _MAX_IDS
+            or context.clock.monotonic_ms() >= deadline_ms
+        ):
             break
-    return total, {"more": total.next is not None, "next_page_token": context.pages.token(request, total.next)}
+    return total, {
+        "more": total.next is not None,
+        "next_page_token": context.pages.token(request, total.next),
+    }
 
 
 def _skip_fields(result: BulkResult) -> dict[str, Any]:
@@ -194,7 +240,8 @@ def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
     """Return the response fields that list the jobs skipped by a bulk retry or redrive, and its warnings."""
     return {
         **_skip_fields(result),
-        # For these two actions, `ids` has the jobs that were skipped because they may have undone their work.
+        # For these two actions, `ids` has the jobs that were skipped because they may have undone
+        # their work.
         "compensated_job_ids": result.ids,
         "handled_job_ids": result.handled,
         "warnings": result.warnings,
@@ -207,10 +254,13 @@ def _job_filter(call: Call, request: FilterRequest, states: list[State]) -> JobF
     if request.filter.queue and request.all_queues:
         raise invalid("all_queues", "cannot be combined with filter.queue; set only one of them")
     if request.filter.search:
-        raise invalid("filter.search", "is supported only by ListJobs; filter by name or labels instead")
+        raise invalid(
+            "filter.search", "is supported only by ListJobs; filter by name or labels instead"
+        )
     job_filter = parse_job_filter(request.filter, call.allowed)
     if job_filter.finish_reason != request.filter.finish_reason:
-        # Ignoring an unknown value, as ListJobs does, would change more jobs than the client selected.
+        # Ignoring an unknown value, as ListJobs does, would change more jobs than the client
+        # selected.
         raise invalid("filter.finish_reason", "must be a valid finish reason")
     return replace(job_filter, states=states)
 
@@ -219,7 +269,9 @@ def _queue_filter(call: Call, request: QueueRequest, states: list[State]) -> Job
     return JobFilter(queue=validate.queue(request.queue), states=states, allowed=call.allowed)
 
 
-def _parse_states(states: Sequence[int], accepted: Collection[State], field: str = "filter.states") -> list[State]:
+def _parse_states(
+    states: Sequence[int], accepted: Collection[State], field: str = "filter.states"
+) -> list[State]:
     names = ", ".join(state.name.lower() for state in sorted(accepted))
     if not states:
         raise invalid(field, f"is required; set one or more of {names}")

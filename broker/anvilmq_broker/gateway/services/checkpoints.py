@@ -35,15 +35,23 @@ class StepBatch(msgspec.Struct):
     def response(self, outcome: SavedSteps) -> worker_service_pb2.SaveStepsResponse:
         """Merge the engine's errors with the validation errors, in request order."""
         errors = {rejection.index: rejection for rejection in self.rejections}
-        errors |= {self.request_indexes[rejection.index]: rejection for rejection in outcome.rejected}
+        errors |= {
+            self.request_indexes[rejection.index]: rejection for rejection in outcome.rejected
+        }
         items = [status.item_error(errors[index], index) for index in sorted(errors)]
-        backoffs = {self.request_indexes[index]: delay_ms for index, delay_ms in outcome.backoffs_ms.items()}
+        backoffs = {
+            self.request_indexes[index]: delay_ms for index, delay_ms in outcome.backoffs_ms.items()
+        }
         count = len(self.request_indexes) + len(self.rejections) if backoffs else 0
         backoffs_ms = [backoffs.get(index, 0) for index in range(count)]
-        return worker_service_pb2.SaveStepsResponse(seq=self.seq, errors=items, backoffs_ms=backoffs_ms)
+        return worker_service_pb2.SaveStepsResponse(
+            seq=self.seq, errors=items, backoffs_ms=backoffs_ms
+        )
 
 
-def step_batch(request: worker_service_pb2.SaveStepsRequest, path: str = "") -> tuple[SaveSteps, StepBatch]:
+def step_batch(
+    request: worker_service_pb2.SaveStepsRequest, path: str = ""
+) -> tuple[SaveSteps, StepBatch]:
     """Validate each item independently. Raises Rejected only if the request as a whole is invalid."""
     validate.batch(len(request.steps), f"{path}steps", limits.MAX_SETTLE_BATCH)
     batch = StepBatch(validate.number(request.seq, f"{path}seq", 0, limits.MAX_INTEGER), [], [])
@@ -63,7 +71,9 @@ async def save_steps(
 ) -> worker_service_pb2.SaveStepsResponse:
     """Save the results of up to 1,000 steps."""
     command, batch = step_batch(request)
-    return batch.response(await context.submit(command, SavedSteps) if command.items else SavedSteps())
+    return batch.response(
+        await context.submit(command, SavedSteps) if command.items else SavedSteps()
+    )
 
 
 async def signal_job(
@@ -73,13 +83,18 @@ async def signal_job(
     name = validate.name(request.name)
     message_id = validate.name(request.message_id, "message_id") if request.message_id else ""
     if message_id.startswith("#"):
-        raise invalid("message_id", "must not start with '#', which is reserved for signals that were set aside")
+        raise invalid(
+            "message_id",
+            "must not start with '#', which is reserved for signals that were set aside",
+        )
     value, content_type = parse_value(request, limits.MAX_SIGNAL_BYTES)
     if not (value or content_type):
         # Handlers see a timeout as null, so a signal without a value must not look the same.
         value = b"true"
     ref = await _find_target(context, call, request)
-    command = SendSignal(ref, name, value, content_type, message_id, call.allowed, call.caller.token_name)
+    command = SendSignal(
+        ref, name, value, content_type, message_id, call.allowed, call.caller.token_name
+    )
     result = await context.submit(command, SentSignal, call.source)
     if result.approval:
         # Only approvals appear in the audit log, so other signals skip this lookup.
@@ -93,7 +108,9 @@ async def signal_job(
     )
 
 
-async def _find_target(context: Context, call: Call, request: job_service_pb2.SignalJobRequest) -> JobRef:
+async def _find_target(
+    context: Context, call: Call, request: job_service_pb2.SignalJobRequest
+) -> JobRef:
     """Return the job that a signal is for, by its ID or its idempotency key, after authorizing its queue."""
     match request.WhichOneof("target"):
         case "job_id":

@@ -36,8 +36,12 @@ async def release_deduplication(
     if request.expected_job_id:
         created_ms, number = validate.job_id(request.expected_job_id, "expected_job_id")
         expected = JobRef(number, created_ms)
-    result = await context.submit(ReleaseDeduplication(*_key(request), expected), ReleasedDeduplication)
-    return pb.ReleaseDeduplicationResponse(released=result.released, job_id=format_job_id(result.holder))
+    result = await context.submit(
+        ReleaseDeduplication(*_key(request), expected), ReleasedDeduplication
+    )
+    return pb.ReleaseDeduplicationResponse(
+        released=result.released, job_id=format_job_id(result.holder)
+    )
 
 
 def _key(request: pb.GetDeduplicationRequest | pb.ReleaseDeduplicationRequest) -> tuple[str, str]:

@@ -1,8 +1,8 @@
 """FlowService handlers.
 
-The caller must be authorized for the job that a request names. Reads omit nodes in unauthorized queues, and a write
-that would affect such a node is rejected. The results of a job's children are its input, so they are readable in any
-queue.
+The caller must be authorized for the job that a request names. Reads omit nodes in unauthorized
+queues, and a write that would affect such a node is rejected. The results of a job's children are
+its input, so they are readable in any queue.
 """
 
 from __future__ import annotations
@@ -40,7 +40,12 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum, result_type
-from anvilmq_broker.gateway.convert.flows import FlowParser, added_nodes, counts_message, flow_tree_message
+from anvilmq_broker.gateway.convert.flows import (
+    FlowParser,
+    added_nodes,
+    counts_message,
+    flow_tree_message,
+)
 from anvilmq_broker.gateway.convert.jobs import child_error_message, job_message
 from anvilmq_broker.gateway.convert.run_times import run_time_message
 from anvilmq_broker.gateway.convert.settlements import parse_lease
@@ -76,7 +81,9 @@ async def add_flow(context: Context, call: Call, request: pb.AddFlowRequest) -> 
     return pb.AddFlowResponse(**_added(request.root, nodes, result.roots[0]))
 
 
-async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkRequest) -> pb.AddFlowBulkResponse:
+async def add_flow_bulk(
+    context: Context, call: Call, request: pb.AddFlowBulkRequest
+) -> pb.AddFlowBulkResponse:
     """Add several flows atomically."""
     validate.batch(len(request.roots), "roots", context.limits.max_flow_bulk)
     if (size := request.ByteSize()) > limits.MAX_BULK_BYTES:
@@ -101,7 +108,8 @@ async def add_flow_bulk(context: Context, call: Call, request: pb.AddFlowBulkReq
 
 async def _yield_after(nodes: list[NewNode]) -> None:
     if len(nodes) >= _YIELD_NODES:
-        # Other RPCs need many event loop iterations to finish, and sleep(0) would give them only one.
+        # Other RPCs need many event loop iterations to finish, and sleep(0) would give them only
+        # one.
         await asyncio.sleep(0.001)
 
 
@@ -116,11 +124,15 @@ def _bulk_error(rejection: Rejection) -> Exception:
     """Attribute an engine rejection to the flow that caused it, unless it applies to the whole request."""
     if rejection.reason in jobs.BATCH_LEVEL_REASONS:
         return Rejected(rejection)
-    field = rejection.field.replace("root", f"roots[{rejection.index}]", 1) if rejection.field else ""
+    field = (
+        rejection.field.replace("root", f"roots[{rejection.index}]", 1) if rejection.field else ""
+    )
     return status.failure(replace(rejection, field=field), index=rejection.index)
 
 
-async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeRequest) -> pb.AddFlowMergeResponse:
+async def add_flow_merge(
+    context: Context, call: Call, request: pb.AddFlowMergeRequest
+) -> pb.AddFlowMergeResponse:
     """Attach subtrees to an existing job."""
     key = lease = job = None
     match request.WhichOneof("target"):
@@ -136,7 +148,10 @@ async def add_flow_merge(context: Context, call: Call, request: pb.AddFlowMergeR
         case "job_id":
             job = await jobs.find_ref(context, call, request.job_id)
         case _:
-            raise invalid("key", "is required unless lease or job_id is set; one of them must identify the parent job")
+            raise invalid(
+                "key",
+                "is required unless lease or job_id is set; one of them must identify the parent job",
+            )
     if request.children:
         validate.batch(len(request.children), "children", context.limits.max_flow_nodes)
     if request.call:
@@ -159,13 +174,18 @@ def _check_call(request: pb.AddFlowMergeRequest) -> None:
         raise invalid("call", "requires a lease, because only a running job can call another")
     for index, child in enumerate(request.children):
         if child.on_failure:
-            raise invalid(f"children[{index}].on_failure", "does not apply to a call; handle the error in the caller")
+            raise invalid(
+                f"children[{index}].on_failure",
+                "does not apply to a call; handle the error in the caller",
+            )
 
 
 async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> pb.GetFlowResponse:
     """Return a node and the descendants that the caller is authorized to read."""
     depth = validate.number(request.depth, "depth", 0, MAX_DEPTH) or DEFAULT_DEPTH
-    children = validate.number(request.max_children, "max_children", 0, MAX_CHILDREN) or DEFAULT_CHILDREN
+    children = (
+        validate.number(request.max_children, "max_children", 0, MAX_CHILDREN) or DEFAULT_CHILDREN
+    )
     ref = await jobs.find_ref(context, call, request.job_id)
     query = GetFlow(
         ref,
@@ -190,10 +210,14 @@ async def get_flow(context: Context, call: Call, request: pb.GetFlowRequest) -> 
     )
 
 
-async def batch_get_flows(context: Context, call: Call, request: pb.BatchGetFlowsRequest) -> pb.BatchGetFlowsResponse:
+async def batch_get_flows(
+    context: Context, call: Call, request: pb.BatchGetFlowsRequest
+) -> pb.BatchGetFlowsResponse:
     """Return the state and node counts of several flows. Unknown IDs are omitted."""
     validate.batch(len(request.flow_ids), "flow_ids", MAX_BATCH_GET_FLOWS)
-    decoded_ids = [decoded for flow_id in request.flow_ids if (decoded := ids.decode(flow_id)) is not None]
+    decoded_ids = [
+        decoded for flow_id in request.flow_ids if (decoded := ids.decode(flow_id)) is not None
+    ]
     refs = [JobRef(number, created_ms) for created_ms, number in decoded_ids]
     summaries: list[FlowSummary] = []
     size = _SOURCES_PER_QUERY if request.include_source else _FLOWS_PER_QUERY
@@ -203,7 +227,9 @@ async def batch_get_flows(context: Context, call: Call, request: pb.BatchGetFlow
     for summary in summaries:
         call.caller.require(call.scopes, summary.root.queue)
     now_ms = context.clock.wall_ms()
-    return pb.BatchGetFlowsResponse(flows=[_summary_message(summary, now_ms) for summary in summaries])
+    return pb.BatchGetFlowsResponse(
+        flows=[_summary_message(summary, now_ms) for summary in summaries]
+    )
 
 
 def _summary_message(summary: FlowSummary, now_ms: int) -> pb.FlowSummary:
@@ -240,7 +266,10 @@ async def get_children_values(
     page = await context.query(GetChildren(ref, size, after), ChildPage)
     children = [child for child in page.children if not states or child.state in states]
     return pb.GetChildrenValuesResponse(
-        children=[_child(child, with_value=not request.omit_values) for child in children[skip : skip + limit]],
+        children=[
+            _child(child, with_value=not request.omit_values)
+            for child in children[skip : skip + limit]
+        ],
         skipped=min(skip, len(children)),
         next_page_token=context.pages.token(request, page.next),
     )
@@ -264,7 +293,9 @@ def _child(child: Child, *, with_value: bool) -> pb.ChildValue:
     return message
 
 
-async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest) -> pb.ListFlowsResponse:
+async def list_flows(
+    context: Context, call: Call, request: pb.ListFlowsRequest
+) -> pb.ListFlowsResponse:
     """Return a page of root jobs, newest first."""
     for index, state in enumerate(request.root_states):
         if int(state) not in set(State):
@@ -288,7 +319,9 @@ async def list_flows(context: Context, call: Call, request: pb.ListFlowsRequest)
     )
 
 
-async def cancel_flow(context: Context, call: Call, request: pb.CancelFlowRequest) -> pb.CancelFlowResponse:
+async def cancel_flow(
+    context: Context, call: Call, request: pb.CancelFlowRequest
+) -> pb.CancelFlowResponse:
     """Cancel the unfinished nodes of a flow."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     flow = await find_flow(context, call, request.flow_id)
@@ -307,6 +340,9 @@ async def find_flow(context: Context, call: Call, flow_id: str) -> JobRef:
         if error.rejection.reason != "JOB_NOT_FOUND":
             raise
         rejection = Rejection(
-            "FLOW_NOT_FOUND", f"flow {flow_id[:64]!r} not found", "flow_id", {"flow_id": flow_id[:64]}
+            "FLOW_NOT_FOUND",
+            f"flow {flow_id[:64]!r} not found",
+            "flow_id",
+            {"flow_id": flow_id[:64]},
         )
         raise Rejected(rejection) from None

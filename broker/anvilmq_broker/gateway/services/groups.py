@@ -14,7 +14,9 @@ from anvilmq_broker.gateway.convert.rate_limits import parse_rate_limit
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 
 
-async def list_groups(context: Context, _call: Call, request: pb.ListGroupsRequest) -> pb.ListGroupsResponse:
+async def list_groups(
+    context: Context, _call: Call, request: pb.ListGroupsRequest
+) -> pb.ListGroupsResponse:
     """Return a page of a queue's groups, ordered by ID."""
     query = messages.ListGroups(
         validate.queue(request.queue),
@@ -32,40 +34,54 @@ async def list_groups(context: Context, _call: Call, request: pb.ListGroupsReque
     )
 
 
-async def get_group(context: Context, _call: Call, request: pb.GetGroupRequest) -> pb.GetGroupResponse:
+async def get_group(
+    context: Context, _call: Call, request: pb.GetGroupRequest
+) -> pb.GetGroupResponse:
     """Return a group that has unfinished jobs or settings."""
     result = await context.query(messages.GetGroup(*_key(request)), messages.GroupFound)
     return pb.GetGroupResponse(group=group_message(result.group))
 
 
-async def update_group(context: Context, _call: Call, request: pb.UpdateGroupRequest) -> pb.UpdateGroupResponse:
+async def update_group(
+    context: Context, _call: Call, request: pb.UpdateGroupRequest
+) -> pb.UpdateGroupResponse:
     """Change the limits that are set in the request."""
     validate.number(request.concurrency, "concurrency", 0, groups.MAX_CONCURRENCY)
     command = messages.UpdateGroup(
         *_key(request),
         request.concurrency if request.HasField("concurrency") else None,
-        parse_rate_limit(request.rate_limit, "rate_limit", for_group=True) if request.HasField("rate_limit") else None,
+        parse_rate_limit(request.rate_limit, "rate_limit", for_group=True)
+        if request.HasField("rate_limit")
+        else None,
     )
     result = await context.submit(command, messages.GroupFound)
     return pb.UpdateGroupResponse(group=group_message(result.group))
 
 
-async def pause_group(context: Context, _call: Call, request: pb.PauseGroupRequest) -> pb.PauseGroupResponse:
+async def pause_group(
+    context: Context, _call: Call, request: pb.PauseGroupRequest
+) -> pb.PauseGroupResponse:
     """Stop starting a group's jobs."""
     await context.submit(messages.PauseGroup(*_key(request)), Done)
     return pb.PauseGroupResponse()
 
 
-async def resume_group(context: Context, _call: Call, request: pb.ResumeGroupRequest) -> pb.ResumeGroupResponse:
+async def resume_group(
+    context: Context, _call: Call, request: pb.ResumeGroupRequest
+) -> pb.ResumeGroupResponse:
     """Resume a paused or halted group."""
     await context.submit(messages.ResumeGroup(*_key(request)), Done)
     return pb.ResumeGroupResponse()
 
 
-async def rate_limit_for(context: Context, _call: Call, request: pb.RateLimitForRequest) -> pb.RateLimitForResponse:
+async def rate_limit_for(
+    context: Context, _call: Call, request: pb.RateLimitForRequest
+) -> pb.RateLimitForResponse:
     """Handle a RateLimitFor request that names a group."""
     duration_ms = validate.duration(request.duration_ms, "duration_ms", token_bucket.MAX_WINDOW_MS)
-    result = await context.submit(messages.LimitGroup(*_key(request), duration_ms), messages.LimitedGroup)
+    result = await context.submit(
+        messages.LimitGroup(*_key(request), duration_ms), messages.LimitedGroup
+    )
     return pb.RateLimitForResponse(until_at_ms=result.until_ms)
 
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain import ids
-from anvilmq_broker.domain.messages.admin import EditedJob, PromoteJob, RedriveJob, RedrivenJob, UpdateJob
+from anvilmq_broker.domain.messages.admin import (
+    EditedJob,
+    PromoteJob,
+    RedriveJob,
+    RedrivenJob,
+    UpdateJob,
+)
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth import access
@@ -21,7 +27,9 @@ _POSITION_FIELDS: Final = ("priority", "delay_ms", "run_at_ms")
 _EDITABLE_FIELDS: Final = ("data", "content_type", *_POSITION_FIELDS)
 
 
-async def update_job(context: Context, call: Call, request: pb.UpdateJobRequest) -> pb.UpdateJobResponse:
+async def update_job(
+    context: Context, call: Call, request: pb.UpdateJobRequest
+) -> pb.UpdateJobResponse:
     """Change the fields that are set."""
     _validate_values(request, context.limits)
     _validate_combination(request)
@@ -29,7 +37,9 @@ async def update_job(context: Context, call: Call, request: pb.UpdateJobRequest)
     if request.content_type == JSON:
         fields["content_type"] = ""
     ref = await find_ref(context, call, request.job_id)
-    command = UpdateJob(ref, lifo=request.lifo, if_revision=request.if_revision, token=request.lease_token, **fields)
+    command = UpdateJob(
+        ref, lifo=request.lifo, if_revision=request.if_revision, token=request.lease_token, **fields
+    )
     result = await context.submit(command, EditedJob, call.source)
     job = job_message(result.job, context.clock.wall_ms(), full=True)
     if not (request.lease_token or call.caller.allows(access.FIND, job.queue)):
@@ -38,20 +48,28 @@ async def update_job(context: Context, call: Call, request: pb.UpdateJobRequest)
     return pb.UpdateJobResponse(job=job)
 
 
-async def promote_job(context: Context, call: Call, request: pb.PromoteJobRequest) -> pb.PromoteJobResponse:
+async def promote_job(
+    context: Context, call: Call, request: pb.PromoteJobRequest
+) -> pb.PromoteJobResponse:
     """Make a delayed job due now."""
     await context.submit(PromoteJob(await find_ref(context, call, request.job_id)), Done)
     return pb.PromoteJobResponse(state=types_pb2.JOB_STATE_WAITING)
 
 
-async def redrive_job(context: Context, call: Call, request: pb.RedriveJobRequest) -> pb.RedriveJobResponse:
+async def redrive_job(
+    context: Context, call: Call, request: pb.RedriveJobRequest
+) -> pb.RedriveJobResponse:
     """Run a failed job again, given the ID of its follow-up job in a dead-letter queue."""
     follow_up = await find_ref(context, call, request.job_id)
     job = await context.submit(RedriveJob(follow_up, call.allowed), RedrivenJob)
     await note_flow(context, call, job.ref)
     job_id = ids.encode(job.ref.created_ms, job.ref.number)
     return pb.RedriveJobResponse(
-        job_id=job_id, queue=job.queue, state=proto_enum(job.state), later_steps=job.later_steps, warnings=job.warnings
+        job_id=job_id,
+        queue=job.queue,
+        state=proto_enum(job.state),
+        later_steps=job.later_steps,
+        warnings=job.warnings,
     )
 
 
@@ -70,9 +88,15 @@ def _validate_combination(request: pb.UpdateJobRequest) -> None:
     if request.HasField("delay_ms") and request.HasField("run_at_ms"):
         raise invalid("run_at_ms", "cannot be combined with delay_ms; set only one of them")
     if request.lifo and not request.HasField("priority"):
-        raise invalid("lifo", "requires a priority; set it to the job's current priority to keep that")
+        raise invalid(
+            "lifo", "requires a priority; set it to the job's current priority to keep that"
+        )
     if not any(map(request.HasField, _EDITABLE_FIELDS)):
-        raise invalid("data", "is required unless content_type, priority, delay_ms or run_at_ms is set")
+        raise invalid(
+            "data", "is required unless content_type, priority, delay_ms or run_at_ms is set"
+        )
     for name in _POSITION_FIELDS:
         if request.lease_token and request.HasField(name):
-            raise invalid(name, "cannot be changed while the job is active; set only data and content_type")
+            raise invalid(
+                name, "cannot be changed while the job is active; set only data and content_type"
+            )

@@ -37,12 +37,26 @@ from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import error_group_message, job_message, parse_job_filter
 from anvilmq_broker.gateway.convert.reports import log_line_message
-from anvilmq_broker.gateway.errors import Rejected, batch_too_large, invalid, with_index, with_prefix
+from anvilmq_broker.gateway.errors import (
+    Rejected,
+    batch_too_large,
+    invalid,
+    with_index,
+    with_prefix,
+)
 from anvilmq_proto.v1 import job_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
 BATCH_LEVEL_REASONS: Final = frozenset(
-    {"SEQUENCE_STALE", "OVERLOADED", "STORAGE_FULL", "NOT_READY", "DRAINING", "MAINTENANCE", "BATCH_TOO_LARGE"}
+    {
+        "SEQUENCE_STALE",
+        "OVERLOADED",
+        "STORAGE_FULL",
+        "NOT_READY",
+        "DRAINING",
+        "MAINTENANCE",
+        "BATCH_TOO_LARGE",
+    }
 )
 """Reasons that apply to a whole batch. Any other rejection refers to one item by its index."""
 
@@ -64,7 +78,8 @@ class Batch(msgspec.Struct):
     Attributes:
         command: The command that adds the valid jobs, or None if there are none.
         count: Number of jobs in the request.
-        request_indexes: The request index of each job in the command, or None if all jobs were valid.
+        request_indexes: The request index of each job in the command, or None if all jobs were
+            valid.
         rejections: Errors for the invalid jobs.
     """
 
@@ -100,7 +115,9 @@ async def add_job(context: Context, call: Call, request: pb.AddJobRequest) -> pb
     )
 
 
-async def add_job_bulk(context: Context, call: Call, request: pb.AddJobBulkRequest) -> pb.AddJobBulkResponse:
+async def add_job_bulk(
+    context: Context, call: Call, request: pb.AddJobBulkRequest
+) -> pb.AddJobBulkResponse:
     """Add up to 1,000 jobs in one transaction."""
     try:
         batch = prepare(context, call, request, request.ByteSize())
@@ -167,28 +184,42 @@ def fill(response: Any, batch: Batch, added: AddedJobs) -> None:
         return
     rejections = [
         *batch.rejections,
-        *(with_index(rejection, _request_index(batch, rejection.index)) for rejection in added.rejected),
+        *(
+            with_index(rejection, _request_index(batch, rejection.index))
+            for rejection in added.rejected
+        ),
     ]
     rejections.sort(key=lambda rejection: rejection.index)
     earlier = {_request_index(batch, duplicate.index): duplicate for duplicate in added.earlier}
-    response.job_ids.extend(_ids(batch.count, added, earlier, {rejection.index for rejection in rejections}))
+    response.job_ids.extend(
+        _ids(batch.count, added, earlier, {rejection.index for rejection in rejections})
+    )
     for index in sorted(earlier):
         duplicate = earlier[index]
-        response.earlier.add(index=index, existing=True, matched_by=duplicate.matched_by, state=duplicate.state)
+        response.earlier.add(
+            index=index, existing=True, matched_by=duplicate.matched_by, state=duplicate.state
+        )
     if added.replaced:
         for index, replaced in added.replaced.items():
-            response.earlier.add(index=_request_index(batch, index), replaced_job_id=format_job_id(replaced))
+            response.earlier.add(
+                index=_request_index(batch, index), replaced_job_id=format_job_id(replaced)
+            )
         response.earlier.sort(key=lambda entry: entry.index)
-    response.errors.extend(status.item_error(rejection, rejection.index) for rejection in rejections)
+    response.errors.extend(
+        status.item_error(rejection, rejection.index) for rejection in rejections
+    )
 
 
 async def get_job(context: Context, call: Call, request: pb.GetJobRequest) -> pb.GetJobResponse:
     """Return a job, including the reason it is waiting."""
     full = request.view != types_pb2.JOB_VIEW_BASIC
-    job_id = await _resolve_custom_id(context, call, request) if request.custom_id else request.job_id
+    job_id = (
+        await _resolve_custom_id(context, call, request) if request.custom_id else request.job_id
+    )
     record = await _find(context, call, job_id, full=full, wait=True)
     return pb.GetJobResponse(
-        job=job_message(record, context.clock.wall_ms(), full=full), pinned_spec_hashes=record.pinned_spec_hashes
+        job=job_message(record, context.clock.wall_ms(), full=full),
+        pinned_spec_hashes=record.pinned_spec_hashes,
     )
 
 
@@ -197,10 +228,16 @@ async def _resolve_custom_id(context: Context, call: Call, request: pb.GetJobReq
         raise invalid("custom_id", "cannot be combined with job_id; set only one of them")
     queue, custom_id = validate.queue(request.queue), validate.key(request.custom_id, "custom_id")
     call.caller.require(call.scopes, queue)
-    page = await context.query(ListJobs(JobFilter(queue=queue, custom_id=custom_id), skip_total=True), JobPage)
+    page = await context.query(
+        ListJobs(JobFilter(queue=queue, custom_id=custom_id), skip_total=True), JobPage
+    )
     if not page.jobs:
         message = f"queue {queue!r} has no job with custom ID {custom_id!r}; it was removed or never existed"
-        raise Rejected(Rejection("JOB_NOT_FOUND", message, "custom_id", {"queue": queue, "custom_id": custom_id}))
+        raise Rejected(
+            Rejection(
+                "JOB_NOT_FOUND", message, "custom_id", {"queue": queue, "custom_id": custom_id}
+            )
+        )
     return ids.encode(page.jobs[0].created_ms, page.jobs[0].number)
 
 
@@ -220,15 +257,24 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
         record = (await context.long_poll(context.query(wait, JobFound), authorize)).job
         authorize()
     finished = record.state >= State.COMPLETED
-    return pb.WaitJobResponse(job=job_message(record, context.clock.wall_ms(), full=full), finished=finished)
+    return pb.WaitJobResponse(
+        job=job_message(record, context.clock.wall_ms(), full=full), finished=finished
+    )
 
 
-async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -> pb.ListJobsResponse:
+async def list_jobs(
+    context: Context, call: Call, request: pb.ListJobsRequest
+) -> pb.ListJobsResponse:
     """Return a page of the jobs that match a filter."""
     allowed = None if request.filter.queue else call.allowed
     full = request.view == types_pb2.JOB_VIEW_FULL
-    if request.by_finish_time and not (request.filter.states and set(request.filter.states) <= TERMINAL):
-        raise invalid("filter.states", "must list only completed, failed and cancelled when by_finish_time is set")
+    if request.by_finish_time and not (
+        request.filter.states and set(request.filter.states) <= TERMINAL
+    ):
+        raise invalid(
+            "filter.states",
+            "must list only completed, failed and cancelled when by_finish_time is set",
+        )
     # The other orders keep the token format of earlier releases.
     has_time = request.by_finish_time or request.group_errors
     position = context.pages.position(request, tuple[int, int] if has_time else int)
@@ -263,27 +309,42 @@ async def list_jobs(context: Context, call: Call, request: pb.ListJobsRequest) -
     )
 
 
-async def list_job_logs(context: Context, call: Call, request: pb.ListJobLogsRequest) -> pb.ListJobLogsResponse:
+async def list_job_logs(
+    context: Context, call: Call, request: pb.ListJobLogsRequest
+) -> pb.ListJobLogsResponse:
     """Return a page of a job's log, oldest line first."""
     size = validate.page_size(request.page_size)
     after = context.pages.position(request, int) or 0
     ref = await find_ref(context, call, request.job_id)
     if request.HasField("skip"):
         skip = validate.number(request.skip, "skip", 0, limits.MAX_INTEGER)
-        lines = (await context.query(ListJobLogs(ref, retention.LOG_LINES_KEPT, after), LogPage)).lines
-        return pb.ListJobLogsResponse(lines=map(log_line_message, lines[skip : skip + size]), total=len(lines))
+        lines = (
+            await context.query(ListJobLogs(ref, retention.LOG_LINES_KEPT, after), LogPage)
+        ).lines
+        return pb.ListJobLogsResponse(
+            lines=map(log_line_message, lines[skip : skip + size]), total=len(lines)
+        )
     page = await context.query(ListJobLogs(ref, size, after), LogPage)
     return pb.ListJobLogsResponse(
-        lines=[log_line_message(line) for line in page.lines], next_page_token=context.pages.token(request, page.next)
+        lines=[log_line_message(line) for line in page.lines],
+        next_page_token=context.pages.token(request, page.next),
     )
 
 
-async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest) -> pb.CancelJobResponse:
+async def cancel_job(
+    context: Context, call: Call, request: pb.CancelJobRequest
+) -> pb.CancelJobResponse:
     """Cancel a job. A finished job is left unchanged."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     ref = await find_ref(context, call, request.job_id)
     command = CancelJob(
-        ref, reason, request.cascade, call.allowed, request.force, call.caller.token_name, request.handler_removed
+        ref,
+        reason,
+        request.cascade,
+        call.allowed,
+        request.force,
+        call.caller.token_name,
+        request.handler_removed,
     )
     result = await context.submit(command, CancelledJob, call.source)
     return pb.CancelJobResponse(
@@ -294,10 +355,14 @@ async def cancel_job(context: Context, call: Call, request: pb.CancelJobRequest)
 def check_retry_options(request: pb.RetryJobRequest | pb.RetryJobsRequest) -> None:
     """Reject a retry whose options contradict each other."""
     if request.reset_attempts and request.keep_attempts:
-        raise invalid("keep_attempts", "cannot be combined with reset_attempts; set only one of them")
+        raise invalid(
+            "keep_attempts", "cannot be combined with reset_attempts; set only one of them"
+        )
 
 
-async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest) -> pb.DeleteJobResponse:
+async def delete_job(
+    context: Context, call: Call, request: pb.DeleteJobRequest
+) -> pb.DeleteJobResponse:
     """Delete a job and its descendants."""
     try:
         ref = await find_ref(context, call, request.job_id)
@@ -305,7 +370,9 @@ async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest)
         if request.allow_missing and error.rejection.reason == "JOB_NOT_FOUND":
             return pb.DeleteJobResponse()
         raise
-    command = DeleteJob(ref, request.force, request.allow_missing, call.allowed, request.keep_for_parent)
+    command = DeleteJob(
+        ref, request.force, request.allow_missing, call.allowed, request.keep_for_parent
+    )
     result = await context.submit(command, DeletedJobs, call.source)
     return pb.DeleteJobResponse(deleted_count=result.count)
 
@@ -313,8 +380,9 @@ async def delete_job(context: Context, call: Call, request: pb.DeleteJobRequest)
 async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: bool = True) -> JobRef:
     """Parse a job ID, and check that the caller may access the job's queue.
 
-    That check is skipped if the caller may access every queue (`call.allowed` is None), so the job may not exist.
-    With `notes_flow`, the job's flow is noted for the audit log now, because the call may go on to delete the job.
+    That check is skipped if the caller may access every queue (`call.allowed` is None), so the job
+    may not exist. With `notes_flow`, the job's flow is noted for the audit log now, because the
+    call may go on to delete the job.
     """
     created_ms, number = validate.job_id(job_id)
     ref = JobRef(number, created_ms)
@@ -336,7 +404,9 @@ async def note_flow(context: Context, call: Call, ref: JobRef) -> None:
             call.audited_flows.append(record.node.flow)
 
 
-async def _find(context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False) -> JobRecord:
+async def _find(
+    context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False
+) -> JobRecord:
     created_ms, number = validate.job_id(job_id)
     query = GetJob(JobRef(number, created_ms), full, wait, call.allowed)
     record = (await context.query(query, JobFound)).job
@@ -366,10 +436,16 @@ def _request_index(batch: Batch, index: int) -> int:
     return index if batch.request_indexes is None else batch.request_indexes[index]
 
 
-def _ids(count: int, added: AddedJobs, earlier: dict[int, Earlier], rejected: set[int]) -> Sequence[str]:
+def _ids(
+    count: int, added: AddedJobs, earlier: dict[int, Earlier], rejected: set[int]
+) -> Sequence[str]:
     fresh = count - len(earlier) - len(rejected)
     new = iter(ids.encode_run(added.created_ms, added.first_number, fresh))
     return [
-        "" if index in rejected else format_job_id(earlier[index].ref) if index in earlier else next(new, "")
+        ""
+        if index in rejected
+        else format_job_id(earlier[index].ref)
+        if index in earlier
+        else next(new, "")
         for index in range(count)
     ]

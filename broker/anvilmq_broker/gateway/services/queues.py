@@ -38,7 +38,9 @@ _SEND_JOBS: Final = access.ADD + access.ADMIN
 _READ_PAYLOADS: Final = access.READ + access.WORK
 
 
-async def list_queues(context: Context, call: Call, request: pb.ListQueuesRequest) -> pb.ListQueuesResponse:
+async def list_queues(
+    context: Context, call: Call, request: pb.ListQueuesRequest
+) -> pb.ListQueuesResponse:
     """Return a page of the queues that the caller is authorized for."""
     query = ListQueues(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
@@ -49,17 +51,26 @@ async def list_queues(context: Context, call: Call, request: pb.ListQueuesReques
     )
     page = await context.query(query, QueuePage)
     return pb.ListQueuesResponse(
-        queues=map(queue_message, page.queues), next_page_token=context.pages.token(request, page.next or None)
+        queues=map(queue_message, page.queues),
+        next_page_token=context.pages.token(request, page.next or None),
     )
 
 
-async def get_queue(context: Context, _call: Call, request: pb.GetQueueRequest) -> pb.GetQueueResponse:
+async def get_queue(
+    context: Context, _call: Call, request: pb.GetQueueRequest
+) -> pb.GetQueueResponse:
     """Return a queue's settings and job counts."""
-    query = GetQueue(validate.queue(request.queue), request.count_due_as_waiting, request.count_prioritized)
-    return pb.GetQueueResponse(queue=queue_message((await context.query(query, QueuePage)).queues[0]))
+    query = GetQueue(
+        validate.queue(request.queue), request.count_due_as_waiting, request.count_prioritized
+    )
+    return pb.GetQueueResponse(
+        queue=queue_message((await context.query(query, QueuePage)).queues[0])
+    )
 
 
-async def update_queue(context: Context, call: Call, request: pb.UpdateQueueRequest) -> pb.UpdateQueueResponse:
+async def update_queue(
+    context: Context, call: Call, request: pb.UpdateQueueRequest
+) -> pb.UpdateQueueResponse:
     """Change the settings that the request sets."""
     command = UpdateQueue(
         validate.queue(request.queue),
@@ -70,7 +81,9 @@ async def update_queue(context: Context, call: Call, request: pb.UpdateQueueRequ
     _authorize_dead_letters(call, command.queue, command.settings.dead_letter_queue)
     # The request may change only the job's name, so the engine checks the queue that results.
     may_read = call.caller.allows(_READ_PAYLOADS, command.queue)
-    command = replace(command, dead_letter_queues=call.caller.patterns(_SEND_JOBS) if may_read else [])
+    command = replace(
+        command, dead_letter_queues=call.caller.patterns(_SEND_JOBS) if may_read else []
+    )
     try:
         result = await context.submit(command, QueueChanged)
     except Rejected as error:
@@ -80,25 +93,35 @@ async def update_queue(context: Context, call: Call, request: pb.UpdateQueueRequ
     return pb.UpdateQueueResponse(queue=await _changed_queue(context, command.queue, result))
 
 
-async def apply_queue(context: Context, call: Call, request: pb.ApplyQueueRequest) -> pb.ApplyQueueResponse:
+async def apply_queue(
+    context: Context, call: Call, request: pb.ApplyQueueRequest
+) -> pb.ApplyQueueResponse:
     """Replace all of a queue's settings."""
     name = validate.queue(request.queue)
     settings, _ = parse_settings(request.config)
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
-    command = ApplyQueue(name, settings, request.config.paused, owner, request.adopt, request.dry_run)
+    command = ApplyQueue(
+        name, settings, request.config.paused, owner, request.adopt, request.dry_run
+    )
     _authorize_dead_letters(call, name, settings.dead_letter_queue)
     result = await context.submit(command, QueueChanged)
-    return pb.ApplyQueueResponse(queue=await _changed_queue(context, name, result), outcome=proto_enum(result.outcome))
+    return pb.ApplyQueueResponse(
+        queue=await _changed_queue(context, name, result), outcome=proto_enum(result.outcome)
+    )
 
 
-async def reset_queue(context: Context, _call: Call, request: pb.ResetQueueRequest) -> pb.ResetQueueResponse:
+async def reset_queue(
+    context: Context, _call: Call, request: pb.ResetQueueRequest
+) -> pb.ResetQueueResponse:
     """Restore a queue's default settings."""
     owner = parse_owner(request.owner, "owner") if request.HasField("owner") else None
     result = await context.submit(ResetQueue(validate.queue(request.queue), owner), QueueChanged)
     return pb.ResetQueueResponse(changed=result.outcome == UpsertOutcome.UPDATED)
 
 
-async def pause_queue(context: Context, _call: Call, request: pb.PauseQueueRequest) -> pb.PauseQueueResponse:
+async def pause_queue(
+    context: Context, _call: Call, request: pb.PauseQueueRequest
+) -> pb.PauseQueueResponse:
     """Stop delivering a queue's jobs."""
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     command = UpdateQueue(validate.queue(request.queue), paused=True, pause_reason=reason)
@@ -106,14 +129,18 @@ async def pause_queue(context: Context, _call: Call, request: pb.PauseQueueReque
     return pb.PauseQueueResponse()
 
 
-async def resume_queue(context: Context, _call: Call, request: pb.ResumeQueueRequest) -> pb.ResumeQueueResponse:
+async def resume_queue(
+    context: Context, _call: Call, request: pb.ResumeQueueRequest
+) -> pb.ResumeQueueResponse:
     """End a pause."""
     command = UpdateQueue(validate.queue(request.queue), paused=False, must_exist=True)
     await context.submit(command, QueueChanged)
     return pb.ResumeQueueResponse()
 
 
-async def rate_limit_for(context: Context, call: Call, request: pb.RateLimitForRequest) -> pb.RateLimitForResponse:
+async def rate_limit_for(
+    context: Context, call: Call, request: pb.RateLimitForRequest
+) -> pb.RateLimitForResponse:
     """Stop the jobs of a queue or group from starting for a while."""
     if request.group_id:
         return await groups.rate_limit_for(context, call, request)
@@ -149,7 +176,9 @@ async def get_queue_metrics(
     if 0 < query.end_at_ms < query.start_at_ms:
         raise invalid("end_at_ms", "must not be earlier than start_at_ms")
     result = await context.query(query, QueueMetrics)
-    return pb.GetQueueMetricsResponse(points=[pb.QueueMetricPoint(**asdict(point)) for point in result.points])
+    return pb.GetQueueMetricsResponse(
+        points=[pb.QueueMetricPoint(**asdict(point)) for point in result.points]
+    )
 
 
 async def _find(context: Context, name: str) -> QueueRecord:

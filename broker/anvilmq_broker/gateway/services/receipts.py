@@ -21,13 +21,17 @@ from anvilmq_broker.gateway.convert.receipts import receipt_message
 from anvilmq_proto.v1 import receipt_service_pb2 as pb
 
 
-async def get_receipt(context: Context, _call: Call, request: pb.GetReceiptRequest) -> pb.GetReceiptResponse:
+async def get_receipt(
+    context: Context, _call: Call, request: pb.GetReceiptRequest
+) -> pb.GetReceiptResponse:
     """Return the receipt for an idempotency key."""
     result = await context.query(GetReceipt(*_key(request)), ReceiptFound)
     return pb.GetReceiptResponse(receipt=receipt_message(result.receipt))
 
 
-async def list_receipts(context: Context, _call: Call, request: pb.ListReceiptsRequest) -> pb.ListReceiptsResponse:
+async def list_receipts(
+    context: Context, _call: Call, request: pb.ListReceiptsRequest
+) -> pb.ListReceiptsResponse:
     """Return a page of receipts, ordered by job name and key."""
     query = ListReceipts(
         validate.queue(request.queue),
@@ -50,14 +54,22 @@ async def release_receipt(
     created_ms, number = validate.job_id(request.expected_job_id, "expected_job_id")
     command = ReleaseReceipt(*_key(request), JobRef(number, created_ms))
     freed = await context.submit(command, FreedReceipt)
-    return pb.ReleaseReceiptResponse(released=freed.freed, job_id="" if freed.freed else format_job_id(freed.holder))
+    return pb.ReleaseReceiptResponse(
+        released=freed.freed, job_id="" if freed.freed else format_job_id(freed.holder)
+    )
 
 
-async def delete_receipt(context: Context, _call: Call, request: pb.DeleteReceiptRequest) -> pb.DeleteReceiptResponse:
+async def delete_receipt(
+    context: Context, _call: Call, request: pb.DeleteReceiptRequest
+) -> pb.DeleteReceiptResponse:
     """Release an idempotency key regardless of which job holds it."""
     freed = await context.submit(DeleteReceipt(*_key(request)), FreedReceipt)
     return pb.DeleteReceiptResponse(deleted=freed.freed, job_id=format_job_id(freed.holder))
 
 
 def _key(request: Any) -> tuple[str, str, str]:
-    return validate.queue(request.queue), validate.name(request.name), validate.key(request.idempotency_key)
+    return (
+        validate.queue(request.queue),
+        validate.name(request.name),
+        validate.key(request.idempotency_key),
+    )

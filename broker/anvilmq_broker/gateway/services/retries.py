@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain.messages.flows import DoneSteps, PlannedRetry, PlannedStep, PlanRetry, RetriedFlow, RetryFlow
+from anvilmq_broker.domain.messages.flows import (
+    DoneSteps,
+    PlannedRetry,
+    PlannedStep,
+    PlanRetry,
+    RetriedFlow,
+    RetryFlow,
+)
 from anvilmq_broker.domain.messages.jobs import RetriedJob, RetryJob
 from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.gateway import limits, validate
@@ -14,7 +21,9 @@ from anvilmq_proto.v1 import flow_service_pb2 as flow_pb
 from anvilmq_proto.v1 import job_service_pb2 as job_pb
 
 
-async def retry_job(context: Context, call: Call, request: job_pb.RetryJobRequest) -> job_pb.RetryJobResponse:
+async def retry_job(
+    context: Context, call: Call, request: job_pb.RetryJobRequest
+) -> job_pb.RetryJobResponse:
     """Run a finished job again."""
     result = await context.submit(await _parse_job_retry(context, call, request), RetriedJob)
     return job_pb.RetryJobResponse(
@@ -25,9 +34,13 @@ async def retry_job(context: Context, call: Call, request: job_pb.RetryJobReques
     )
 
 
-async def retry_flow(context: Context, call: Call, request: flow_pb.RetryFlowRequest) -> flow_pb.RetryFlowResponse:
+async def retry_flow(
+    context: Context, call: Call, request: flow_pb.RetryFlowRequest
+) -> flow_pb.RetryFlowResponse:
     """Retry the failed and cancelled nodes of a flow."""
-    result = await context.submit(await _parse_flow_retry(context, call, request), RetriedFlow, call.source)
+    result = await context.submit(
+        await _parse_flow_retry(context, call, request), RetriedFlow, call.source
+    )
     return flow_pb.RetryFlowResponse(
         retried_count=result.count,
         pinned_templates=result.pinned_templates,
@@ -39,7 +52,9 @@ async def retry_flow(context: Context, call: Call, request: flow_pb.RetryFlowReq
     )
 
 
-async def plan_retry(context: Context, call: Call, request: flow_pb.PlanRetryRequest) -> flow_pb.PlanRetryResponse:
+async def plan_retry(
+    context: Context, call: Call, request: flow_pb.PlanRetryRequest
+) -> flow_pb.PlanRetryResponse:
     """Describe a retry without applying it."""
     retry: RetryFlow | RetryJob
     if request.HasField("flow"):
@@ -73,7 +88,9 @@ def _step_message(step: PlannedStep) -> flow_pb.PlannedStep:
     )
 
 
-async def _parse_job_retry(context: Context, call: Call, request: job_pb.RetryJobRequest) -> RetryJob:
+async def _parse_job_retry(
+    context: Context, call: Call, request: job_pb.RetryJobRequest
+) -> RetryJob:
     jobs.check_retry_options(request)
     if request.if_state and int(request.if_state) not in TERMINAL:
         raise invalid("if_state", "must be completed, failed or cancelled")
@@ -88,15 +105,22 @@ async def _parse_job_retry(context: Context, call: Call, request: job_pb.RetryJo
     )
 
 
-async def _parse_flow_retry(context: Context, call: Call, request: flow_pb.RetryFlowRequest) -> RetryFlow:
+async def _parse_flow_retry(
+    context: Context, call: Call, request: flow_pb.RetryFlowRequest
+) -> RetryFlow:
     """Validate a request to retry a flow, including any steps that it marks as done, and return the command."""
     names = _parse_done_steps(request)
     result_json = request.done_result_json
     if result_json:
         if not names:
-            raise invalid("done_result_json", "requires done_step, which names the step that gets this result")
+            raise invalid(
+                "done_result_json", "requires done_step, which names the step that gets this result"
+            )
         if len(names) > 1:
-            raise invalid("done_result_json", "applies to one step; omit it, or name only the step that gets it")
+            raise invalid(
+                "done_result_json",
+                "applies to one step; omit it, or name only the step that gets it",
+            )
         validate.json_text(result_json, "done_result_json", limits.MAX_RESULT_BYTES)
     flow = await flows.find_flow(context, call, request.flow_id)
     done = DoneSteps(names, result_json.encode(), _actor(call)) if names else None
@@ -107,7 +131,9 @@ def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
     """Return the distinct names of the steps to mark as done, from either `done_step` or `done_steps`."""
     if request.done_step:
         if request.done_steps:
-            raise invalid("done_steps", "cannot be combined with done_step; list every step in done_steps")
+            raise invalid(
+                "done_steps", "cannot be combined with done_step; list every step in done_steps"
+            )
         return (validate.text(request.done_step, "done_step", limits.MAX_REASON_BYTES),)
     count = len(request.done_steps)
     if count > limits.MAX_DONE_STEPS:

@@ -51,20 +51,30 @@ async def upsert_scheduler(
     owner = parse_owner(scheduler.owner, "scheduler.owner") if scheduler.HasField("owner") else None
     if spec.job is not None:
         call.caller.require(call.scopes, spec.job.queue)
-    command = UpsertScheduler(scheduler.name, spec, owner, request.dry_run, request.adopt, call.allowed)
+    command = UpsertScheduler(
+        scheduler.name, spec, owner, request.dry_run, request.adopt, call.allowed
+    )
     result = await context.submit(command, UpsertedScheduler)
-    return pb.UpsertSchedulerResponse(scheduler=scheduler_message(result.scheduler), outcome=proto_enum(result.outcome))
+    return pb.UpsertSchedulerResponse(
+        scheduler=scheduler_message(result.scheduler), outcome=proto_enum(result.outcome)
+    )
 
 
-async def get_scheduler(context: Context, call: Call, request: pb.GetSchedulerRequest) -> pb.GetSchedulerResponse:
+async def get_scheduler(
+    context: Context, call: Call, request: pb.GetSchedulerRequest
+) -> pb.GetSchedulerResponse:
     """Return a scheduler by name."""
-    query = GetScheduler(parse_scheduler_name(request.name), call.allowed, request.include_recent_runs)
+    query = GetScheduler(
+        parse_scheduler_name(request.name), call.allowed, request.include_recent_runs
+    )
     result = await context.query(query, SchedulerFound)
     runs = [job_message(run, context.clock.wall_ms(), full=False) for run in result.recent_runs]
     return pb.GetSchedulerResponse(scheduler=scheduler_message(result.scheduler), recent_runs=runs)
 
 
-async def list_schedulers(context: Context, call: Call, request: pb.ListSchedulersRequest) -> pb.ListSchedulersResponse:
+async def list_schedulers(
+    context: Context, call: Call, request: pb.ListSchedulersRequest
+) -> pb.ListSchedulersResponse:
     """Return a page of schedulers, ordered by name."""
     query = ListSchedulers(
         validate.plain_text(request.name_prefix, "name_prefix", limits.MAX_NAME_BYTES),
@@ -102,11 +112,16 @@ async def _list_range(
         query = replace(query, after=page.next)
     response, size = pb.ListSchedulersResponse(total=len(keys)), 0
     for _, name in sorted(keys, reverse=selection.descending)[skip : skip + query.limit]:
-        # A name sorts first among those that start with it. The scheduler may have been deleted or moved by now.
-        page = await context.query(replace(query, name_prefix=name, after="", limit=1), SchedulerPage)
+        # A name sorts first among those that start with it. The scheduler may have been deleted or
+        # moved by now.
+        page = await context.query(
+            replace(query, name_prefix=name, after="", limit=1), SchedulerPage
+        )
         messages = [scheduler_message(record) for record in page.schedulers if record.name == name]
         response.schedulers.extend(messages)
-        if (size := size + sum(message.ByteSize() for message in messages)) > limits.MAX_FRAME_BYTES:
+        if (
+            size := size + sum(message.ByteSize() for message in messages)
+        ) > limits.MAX_FRAME_BYTES:
             break
     return response
 
@@ -127,7 +142,9 @@ async def set_scheduler_suspended(
 ) -> pb.SetSchedulerSuspendedResponse:
     """Suspend or resume a scheduler. Runs that fall due while it is suspended are skipped."""
     name = parse_scheduler_name(request.name)
-    result = await context.submit(SuspendScheduler(name, request.suspended, call.allowed), SchedulerFound)
+    result = await context.submit(
+        SuspendScheduler(name, request.suspended, call.allowed), SchedulerFound
+    )
     scheduler = scheduler_message(result.scheduler)
     spec = scheduler.spec
     # A flow's queues are not known here, so it requires `read` wherever the token has `admin`.
@@ -149,7 +166,10 @@ async def trigger_scheduler(
     run_key = validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES)
     tick_at_ms = validate.instant(request.tick_at_ms, "tick_at_ms")
     if tick_at_ms > (now_ms := context.clock.wall_ms()):
-        raise invalid("tick_at_ms", f"must not be in the future, got {tick_at_ms} when the broker's time is {now_ms}")
+        raise invalid(
+            "tick_at_ms",
+            f"must not be in the future, got {tick_at_ms} when the broker's time is {now_ms}",
+        )
     command = TriggerScheduler(name, run_key, call.allowed, tick_at_ms)
     result = await context.submit(command, TriggeredScheduler, call.source)
     run = format_job_id(result.run)
@@ -165,10 +185,13 @@ async def preview_schedule(
     spec = parse_schedule(request, "schedule")
     count = validate.number(request.count, "count", 0, MAX_PREVIEW) or DEFAULT_PREVIEW
     after_ms = validate.instant(request.after_at_ms, "after_at_ms") or context.clock.wall_ms()
-    # Finding fire times that are decades apart can take a second, which must not block the event loop.
+    # Finding fire times that are decades apart can take a second, which must not block the event
+    # loop.
     preview = await asyncio.to_thread(describe.preview, spec, after_ms, count)
     return pb.PreviewScheduleResponse(
-        ticks=[pb.SchedulePreviewTick(at_ms=tick.at_ms, local=tick.local) for tick in preview.ticks],
+        ticks=[
+            pb.SchedulePreviewTick(at_ms=tick.at_ms, local=tick.local) for tick in preview.ticks
+        ],
         description=preview.description,
         warnings=preview.warnings,
     )

@@ -26,16 +26,22 @@ async def get_storage_info(
     fields = asdict(info)
     del fields["next_receipt"]
     while info.next_receipt is not None:
-        info = await context.query(storage.GetStorageInfo(first_receipt=info.next_receipt), storage.StorageInfo)
+        info = await context.query(
+            storage.GetStorageInfo(first_receipt=info.next_receipt), storage.StorageInfo
+        )
         fields["receipt_count"] += info.receipt_count
     return pb.GetStorageInfoResponse(**fields)
 
 
-async def create_backup(context: Context, _call: Call, request: pb.CreateBackupRequest) -> pb.CreateBackupResponse:
+async def create_backup(
+    context: Context, _call: Call, request: pb.CreateBackupRequest
+) -> pb.CreateBackupResponse:
     """Create a backup. It continues if the client disconnects."""
     if request.label and not re.fullmatch(storage.LABEL_PATTERN, request.label):
         raise invalid("label", "must be at most 63 letters, digits, dots, underscores or hyphens")
-    backup = await context.long_poll(context.query(storage.CreateBackup(request.label), storage.CreatedBackup))
+    backup = await context.long_poll(
+        context.query(storage.CreateBackup(request.label), storage.CreatedBackup)
+    )
     return pb.CreateBackupResponse(**asdict(backup))
 
 
@@ -43,7 +49,9 @@ async def compact_storage(
     context: Context, _call: Call, _request: pb.CompactStorageRequest
 ) -> pb.CompactStorageResponse:
     """Return the database's unused space to the volume."""
-    result = await context.long_poll(context.query(storage.CompactStorage(), storage.CompactedStorage))
+    result = await context.long_poll(
+        context.query(storage.CompactStorage(), storage.CompactedStorage)
+    )
     return pb.CompactStorageResponse(freed_bytes=result.freed_bytes)
 
 
@@ -56,6 +64,10 @@ async def set_maintenance(
     return pb.SetMaintenanceResponse()
 
 
-async def resume_broker(context: Context, _call: Call, _request: pb.ResumeBrokerRequest) -> pb.ResumeBrokerResponse:
+async def resume_broker(
+    context: Context, _call: Call, _request: pb.ResumeBrokerRequest
+) -> pb.ResumeBrokerResponse:
     """End the hold that a restore began."""
-    return pb.ResumeBrokerResponse(resumed=(await context.submit(ResumeBroker(), ResumedBroker)).resumed)
+    return pb.ResumeBrokerResponse(
+        resumed=(await context.submit(ResumeBroker(), ResumedBroker)).resumed
+    )

@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
-from anvilmq_broker.domain.messages.owners import DefinitionPage, ListDefinitions, ReleasedDefinition, ReleaseDefinition
+from anvilmq_broker.domain.messages.owners import (
+    DefinitionPage,
+    ListDefinitions,
+    ReleasedDefinition,
+    ReleaseDefinition,
+)
 from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
-from anvilmq_broker.gateway.convert.owners import definition_message, parse_owner, parse_owner_filter
+from anvilmq_broker.gateway.convert.owners import (
+    definition_message,
+    parse_owner,
+    parse_owner_filter,
+)
 from anvilmq_broker.gateway.convert.schedulers import parse_scheduler_name
 from anvilmq_broker.gateway.errors import required
 from anvilmq_proto.v1 import system_service_pb2 as pb
 
 
-async def get_server_info(context: Context, call: Call, request: pb.GetServerInfoRequest) -> pb.GetServerInfoResponse:
+async def get_server_info(
+    context: Context, call: Call, request: pb.GetServerInfoRequest
+) -> pb.GetServerInfoResponse:
     """Return the broker's version, features, limits and storage settings."""
     info = await context.query(GetInfo(), Info)
     hello = context.broker.hello
@@ -68,7 +79,9 @@ async def release_definition(
     name = parse_scheduler_name(request.name)
     if not request.HasField("owner"):
         raise required("owner")
-    command = ReleaseDefinition(name, parse_owner(request.owner, "owner"), DefinitionType(request.type), call.allowed)
+    command = ReleaseDefinition(
+        name, parse_owner(request.owner, "owner"), DefinitionType(request.type), call.allowed
+    )
     result = await context.submit(command, ReleasedDefinition)
     return pb.ReleaseDefinitionResponse(released=result.released)
 

@@ -41,9 +41,13 @@ async def upsert_flow_template(
     template = request.template
     spec = parse_template(parser_for(context, call), template)
     owner = parse_owner(template.owner, "template.owner") if template.HasField("owner") else None
-    command = UpsertTemplate(template.name, spec, owner, request.dry_run, request.adopt, call.allowed)
+    command = UpsertTemplate(
+        template.name, spec, owner, request.dry_run, request.adopt, call.allowed
+    )
     result = await context.submit(command, UpsertedTemplate, call.source)
-    return pb.UpsertFlowTemplateResponse(template=template_message(result.template), outcome=proto_enum(result.outcome))
+    return pb.UpsertFlowTemplateResponse(
+        template=template_message(result.template), outcome=proto_enum(result.outcome)
+    )
 
 
 async def get_flow_template(
@@ -52,7 +56,9 @@ async def get_flow_template(
     """Return a template by name."""
     query = GetTemplate(validate.queue(request.name, "name"), call.allowed)
     result = await context.query(query, TemplateFound)
-    return pb.GetFlowTemplateResponse(template=template_message(result.template), queues=result.queues)
+    return pb.GetFlowTemplateResponse(
+        template=template_message(result.template), queues=result.queues
+    )
 
 
 async def list_flow_templates(
@@ -94,7 +100,9 @@ async def run_flow_template(
         validate.plain_text(request.run_key, "run_key", limits.MAX_RUN_KEY_BYTES),
         validate.headers(request.headers) or None,
         request.dry_run,
-        validate.plain_text(request.expected_spec_hash, "expected_spec_hash", limits.MAX_NAME_BYTES),
+        validate.plain_text(
+            request.expected_spec_hash, "expected_spec_hash", limits.MAX_NAME_BYTES
+        ),
         call.allowed,
         validate.plain_text(request.version, "version", MAX_VERSION_BYTES),
         request.reported_by_caller,
@@ -103,8 +111,12 @@ async def run_flow_template(
     )
     result = await context.submit(command, RanTemplate, call.source)
     response = pb.RunFlowTemplateResponse(
-        flow_id=format_job_id(result.flow), existing=result.existing, content_hash=result.content_hash
+        flow_id=format_job_id(result.flow),
+        existing=result.existing,
+        content_hash=result.content_hash,
     )
     if result.nodes:
-        response.rendered.CopyFrom(template_tree_message([graph.to_source(node) for node in result.nodes]))
+        response.rendered.CopyFrom(
+            template_tree_message([graph.to_source(node) for node in result.nodes])
+        )
     return response

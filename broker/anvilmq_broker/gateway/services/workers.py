@@ -20,18 +20,36 @@ from anvilmq_broker.domain.messages.attempts import (
     Settlement,
 )
 from anvilmq_broker.domain.messages.common import Done, LeaseRef
-from anvilmq_broker.domain.messages.workers import DrainWorker, ListWorkers, Undeliver, WorkerPage, WorkerRecord
+from anvilmq_broker.domain.messages.workers import (
+    DrainWorker,
+    ListWorkers,
+    Undeliver,
+    WorkerPage,
+    WorkerRecord,
+)
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.gateway import limits, status, validate
 from anvilmq_broker.gateway.auth import disclosure
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import proto_enum
-from anvilmq_broker.gateway.convert.deliveries import append_deliveries, append_interrupts, count_fitting, lease_of
+from anvilmq_broker.gateway.convert.deliveries import (
+    append_deliveries,
+    append_interrupts,
+    count_fitting,
+    lease_of,
+)
 from anvilmq_broker.gateway.convert.policies import parse_lease_options, parse_retention
 from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
 from anvilmq_broker.gateway.convert.settlements import SettlementParser, parse_lease
 from anvilmq_broker.gateway.convert.workers import parse_worker, worker_message
-from anvilmq_broker.gateway.errors import Rejected, low_memory, scope_missing, too_many_entries, with_index, with_prefix
+from anvilmq_broker.gateway.errors import (
+    Rejected,
+    low_memory,
+    scope_missing,
+    too_many_entries,
+    with_index,
+    with_prefix,
+)
 from anvilmq_broker.gateway.services import jobs
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1 import worker_service_pb2 as pb
@@ -44,7 +62,8 @@ class SettleBatch(msgspec.Struct):
         seq: The client's sequence number, which the response echoes.
         count: Number of settlements in the request.
         command: The command for the valid settlements, or None if there are none.
-        request_indexes: The request index of each item in the command, or None if all items were valid.
+        request_indexes: The request index of each item in the command, or None if all items were
+            valid.
         rejections: Errors for the invalid settlements.
     """
 
@@ -56,21 +75,31 @@ class SettleBatch(msgspec.Struct):
 
     def response(self, outcome: Settled, call: Call) -> pb.SettleJobsResponse:
         """Merge the engine's result with the validation errors, in request order."""
-        rejected = [disclosure.for_caller(rejection, call.caller, call.scopes) for rejection in outcome.rejected]
+        rejected = [
+            disclosure.for_caller(rejection, call.caller, call.scopes)
+            for rejection in outcome.rejected
+        ]
         if self.request_indexes is None:
             response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(outcome.states))
-            response.errors.extend(status.item_error(rejection, rejection.index) for rejection in rejected)
+            response.errors.extend(
+                status.item_error(rejection, rejection.index) for rejection in rejected
+            )
             return response
         states = [0] * self.count
         for index, state in zip(self.request_indexes, outcome.states, strict=True):
             states[index] = state
         errors = [
             *self.rejections,
-            *(with_index(rejection, self.request_indexes[rejection.index]) for rejection in rejected),
+            *(
+                with_index(rejection, self.request_indexes[rejection.index])
+                for rejection in rejected
+            ),
         ]
         errors.sort(key=lambda rejection: rejection.index)
         response = pb.SettleJobsResponse(seq=self.seq, states=proto_enum(states))
-        response.errors.extend(status.item_error(rejection, rejection.index) for rejection in errors)
+        response.errors.extend(
+            status.item_error(rejection, rejection.index) for rejection in errors
+        )
         return response
 
 
@@ -89,11 +118,15 @@ class RenewBatch(msgspec.Struct):
         return response
 
 
-async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest) -> pb.ClaimJobsResponse:
+async def claim_jobs(
+    context: Context, call: Call, request: pb.ClaimJobsRequest
+) -> pb.ClaimJobsResponse:
     """Lease up to `max_jobs` jobs to a worker that has no session."""
     worker = parse_worker(request.worker, call.caller)
     validate.batch(len(request.queues), "queues", limits.MAX_POOL_QUEUES, too_many_entries)
-    queues = [validate.queue(queue, f"queues[{index}]") for index, queue in enumerate(request.queues)]
+    queues = [
+        validate.queue(queue, f"queues[{index}]") for index, queue in enumerate(request.queues)
+    ]
     for queue in queues:
         call.caller.require(call.scopes, queue)
     max_jobs = validate.number(request.max_jobs, "max_jobs", 1, limits.MAX_CLAIM_JOBS)
@@ -101,13 +134,17 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     claim_id = validate.plain_text(request.claim_id, "claim_id", limits.MAX_PRODUCER_ID_BYTES)
     wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
     claim = Claim(worker, queues, max_jobs, wait_ms, claim_id, parse_lease_options(request, ""))
-    # If a claim without an ID is cancelled, the IPC client returns its jobs without using up an attempt.
-    claimed = await context.long_poll(context.submit(claim, Claimed), lambda: call.reauthorize(queues))
+    # If a claim without an ID is cancelled, the IPC client returns its jobs without using up an
+    # attempt.
+    claimed = await context.long_poll(
+        context.submit(claim, Claimed), lambda: call.reauthorize(queues)
+    )
     try:
         # A repeated claim ID returns the original jobs, which may be from other queues.
         call.reauthorize({delivery.queue for delivery in claimed.deliveries})
     except Rejected:
-        # The jobs of a claim with an ID stay leased, because a retry with a rotated token may have received them.
+        # The jobs of a claim with an ID stay leased, because a retry with a rotated token may have
+        # received them.
         if not claim_id:
             _undeliver(context, claimed.deliveries)
         raise
@@ -123,7 +160,9 @@ async def claim_jobs(context: Context, call: Call, request: pb.ClaimJobsRequest)
     return response
 
 
-async def settle_jobs(context: Context, call: Call, request: pb.SettleJobsRequest) -> pb.SettleJobsResponse:
+async def settle_jobs(
+    context: Context, call: Call, request: pb.SettleJobsRequest
+) -> pb.SettleJobsResponse:
     """Record the outcomes of up to 1,000 attempts. Each settlement succeeds or fails independently."""
     batch = settle_batch(request, context.limits)
     if batch.command is None:
@@ -131,19 +170,27 @@ async def settle_jobs(context: Context, call: Call, request: pb.SettleJobsReques
     return batch.response(await context.submit(batch.command, Settled), call)
 
 
-async def renew_leases(context: Context, _call: Call, request: pb.RenewLeasesRequest) -> pb.RenewLeasesResponse:
+async def renew_leases(
+    context: Context, _call: Call, request: pb.RenewLeasesRequest
+) -> pb.RenewLeasesResponse:
     """Extend up to 1,000 leases."""
     batch = renew_batch(request)
     return batch.response(await context.submit(batch.command, Renewed))
 
 
-async def report_progress(context: Context, call: Call, request: pb.ReportProgressRequest) -> pb.ReportProgressResponse:
+async def report_progress(
+    context: Context, call: Call, request: pb.ReportProgressRequest
+) -> pb.ReportProgressResponse:
     """Store a job's progress."""
-    await context.submit(parse_progress(request, await _unleased_target(context, call, request)), Done)
+    await context.submit(
+        parse_progress(request, await _unleased_target(context, call, request)), Done
+    )
     return pb.ReportProgressResponse()
 
 
-async def append_job_logs(context: Context, call: Call, request: pb.AppendJobLogsRequest) -> pb.AppendJobLogsResponse:
+async def append_job_logs(
+    context: Context, call: Call, request: pb.AppendJobLogsRequest
+) -> pb.AppendJobLogsResponse:
     """Store a job's log lines."""
     report = parse_log_lines(request, await _unleased_target(context, call, request))
     result = await context.submit(msgspec.structs.replace(report, count_lines=True), Reported)
@@ -160,7 +207,9 @@ async def _unleased_target(
     return LeaseRef(ref.number, ref.created_ms, "")
 
 
-async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequest) -> pb.ListWorkersResponse:
+async def list_workers(
+    context: Context, call: Call, request: pb.ListWorkersRequest
+) -> pb.ListWorkersResponse:
     """Return a page of the workers that serve the caller's queues."""
     if request.queue:
         validate.queue(request.queue)
@@ -175,7 +224,9 @@ async def list_workers(context: Context, call: Call, request: pb.ListWorkersRequ
     )
 
 
-async def drain_worker(context: Context, call: Call, request: pb.DrainWorkerRequest) -> pb.DrainWorkerResponse:
+async def drain_worker(
+    context: Context, call: Call, request: pb.DrainWorkerRequest
+) -> pb.DrainWorkerResponse:
     """Ask a worker to finish its jobs and exit. The caller must be authorized for every queue that it serves."""
     worker_id = validate.name(request.worker_id, "worker_id")
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
@@ -186,7 +237,11 @@ async def drain_worker(context: Context, call: Call, request: pb.DrainWorkerRequ
 
 
 def settle_batch(
-    request: pb.SettleJobsRequest, bounds: limits.Limits, path: str = "", *, may_linger: bool = False
+    request: pb.SettleJobsRequest,
+    bounds: limits.Limits,
+    path: str = "",
+    *,
+    may_linger: bool = False,
 ) -> SettleBatch:
     """Validate each settlement independently. Raises Rejected only if the request as a whole is invalid.
 
@@ -208,7 +263,11 @@ def settle_batch(
         else:
             if request_indexes is not None:
                 request_indexes.append(index)
-    retention = parse_retention(request.retention, f"{path}retention") if request.HasField("retention") else None
+    retention = (
+        parse_retention(request.retention, f"{path}retention")
+        if request.HasField("retention")
+        else None
+    )
     command = Settle(valid, may_linger, retention) if valid else None
     return SettleBatch(seq, len(request.settlements), command, request_indexes, rejections)
 
@@ -221,7 +280,9 @@ def renew_batch(request: pb.RenewLeasesRequest, worker_id: str = "", path: str =
     return RenewBatch(seq, Renew(valid, worker_id), malformed)
 
 
-def parse_leases(items: Iterable[types_pb2.Lease], path: str) -> tuple[list[LeaseRef], list[types_pb2.Lease]]:
+def parse_leases(
+    items: Iterable[types_pb2.Lease], path: str
+) -> tuple[list[LeaseRef], list[types_pb2.Lease]]:
     """Split leases into well-formed and malformed ones. Raises Rejected for an empty job ID or token."""
     valid: list[LeaseRef] = []
     malformed: list[types_pb2.Lease] = []
@@ -235,7 +296,9 @@ def parse_leases(items: Iterable[types_pb2.Lease], path: str) -> tuple[list[Leas
     return valid, malformed
 
 
-def append_lost_interrupts(target: Iterable[pb.Interrupt], malformed: Iterable[types_pb2.Lease]) -> None:
+def append_lost_interrupts(
+    target: Iterable[pb.Interrupt], malformed: Iterable[types_pb2.Lease]
+) -> None:
     """Append a LEASE_LOST interrupt for each malformed lease."""
     for lease in malformed:
         target.add(  # type: ignore[attr-defined]
@@ -256,7 +319,9 @@ async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> li
         if unscoped(worker.identity.worker_id) != worker_id:
             continue
         queues = [queue for pool in worker.pools for queue in pool.queues]
-        if unauthorized := [queue for queue in queues if not call.caller.allows(call.scopes, queue)]:
+        if unauthorized := [
+            queue for queue in queues if not call.caller.allows(call.scopes, queue)
+        ]:
             denied += unauthorized
         elif worker.session:
             sessions.append(worker.identity.worker_id)

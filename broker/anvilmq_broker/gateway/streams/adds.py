@@ -54,7 +54,8 @@ class AddStream:
         writing = asyncio.create_task(self._write())
         reading = self._reading = asyncio.create_task(self._read())
         try:
-            # A write error ends the call immediately. When the reader finishes, pending responses are still written.
+            # A write error ends the call immediately. When the reader finishes, pending responses
+            # are still written.
             await asyncio.wait({reading, writing}, return_when=asyncio.FIRST_EXCEPTION)
             if writing.done():
                 writing.result()
@@ -75,7 +76,9 @@ class AddStream:
 
     async def _read(self) -> None:
         try:
-            while await self._capacity.acquire() and (message := await self._wire.read()) is not None:
+            while (
+                await self._capacity.acquire() and (message := await self._wire.read()) is not None
+            ):
                 self._pending.put_nowait(self._submit(message))
                 # An idle stream must not keep its last request in memory.
                 del message
@@ -92,8 +95,14 @@ class AddStream:
         """Forward a request to the engine. Errors are deferred so that responses stay in order."""
         try:
             expansion.check_frame(pb.AddJobStreamRequest, message)
-            batch = jobs.prepare(self._context, self._call, pb.AddJobStreamRequest.FromString(message), len(message))
-            outcome = None if batch.command is None else self._context.broker.ask(batch.command, self._call.source)
+            batch = jobs.prepare(
+                self._context, self._call, pb.AddJobStreamRequest.FromString(message), len(message)
+            )
+            outcome = (
+                None
+                if batch.command is None
+                else self._context.broker.ask(batch.command, self._call.source)
+            )
             # The response does not need the payloads, and the client may be slow to read it.
             batch.command = None
             return _Pending(batch, outcome)
@@ -129,7 +138,9 @@ class AddStream:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         outcomes = [
-            pending.outcome for pending in self._pop_pending() if pending is not None and pending.outcome is not None
+            pending.outcome
+            for pending in self._pop_pending()
+            if pending is not None and pending.outcome is not None
         ]
         for outcome in outcomes:
             outcome.cancel()

@@ -1,7 +1,7 @@
 """The WatchEvents stream (rule 1.13).
 
-The next page is read only after the previous one has been written. A slow client therefore holds one page in memory,
-and falls behind in the stored log.
+The next page is read only after the previous one has been written. A slow client therefore holds
+one page in memory, and falls behind in the stored log.
 """
 
 from __future__ import annotations
@@ -73,6 +73,8 @@ class EventStream:
         return replace(wanted, allowed=caller.patterns(scopes))
 
     async def _send(self, page: EventPage, include_payload: bool) -> None:
-        await self._wire.write(events_message(page, include_payload=include_payload).SerializeToString())
+        await self._wire.write(
+            events_message(page, include_payload=include_payload).SerializeToString()
+        )
         self._telemetry.events_sent(len(page.events), gap=page.gap)
         self._heartbeat_ms = self._context.clock.monotonic_ms() + self._context.ping_every_ms

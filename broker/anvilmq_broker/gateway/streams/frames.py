@@ -129,13 +129,17 @@ class FrameBuffer:
             # Interrupts and control messages must not overtake the deliveries that they refer to.
             if self._interrupts:
                 count = min(len(self._interrupts), _MAX_INTERRUPTS)
-                append_interrupts(frame.interrupts, [self._interrupts.popleft() for _ in range(count)])
+                append_interrupts(
+                    frame.interrupts, [self._interrupts.popleft() for _ in range(count)]
+                )
             self._take_control_messages(frame)
             if self._setbacks and not frame.ListFields():
                 # A job with its payload and attempts can fill a whole frame.
                 job = self._setbacks.popleft()
                 self.backlog_bytes -= job.ByteSize()
-                (frame.failures if job.state == types_pb2.JOB_STATE_FAILED else frame.stalls).append(job)
+                (
+                    frame.failures if job.state == types_pb2.JOB_STATE_FAILED else frame.stalls
+                ).append(job)
         return frame.SerializeToString(), sent
 
     def _take_settled(self, frame: pb.WorkResponse, remaining: int) -> int:
@@ -163,7 +167,8 @@ class FrameBuffer:
         sent: list[Delivery] = []
         while waiting and len(sent) < limits.MAX_FRAME_DELIVERIES:
             remaining -= max_encoded_size(waiting[0])
-            # A delivery that does not fit waits for the next frame, unless this frame is still empty.
+            # A delivery that does not fit waits for the next frame, unless this frame is still
+            # empty.
             if remaining < 0 and (sent or frame.settled or frame.saved or frame.reported):
                 break
             sent.append(waiting.popleft())

@@ -1,7 +1,7 @@
 """Rate limiting of the progress and log reports on a worker stream.
 
-Each attempt may send ten reports per second. Further reports are merged, keeping the latest progress and log lines, and
-are forwarded when the next one-second window starts.
+Each attempt may send ten reports per second. Further reports are merged, keeping the latest
+progress and log lines, and are forwarded when the next one-second window starts.
 """
 
 from __future__ import annotations
@@ -58,7 +58,9 @@ class Reports:
         """Flush the buffered reports of these attempts. The engine would reject them after the settlement."""
         if self._attempts:
             for item in items:
-                if (attempt := self._attempts.pop(item.token, None)) is not None and attempt.buffered is not None:
+                if (
+                    attempt := self._attempts.pop(item.token, None)
+                ) is not None and attempt.buffered is not None:
                     self._send(attempt.buffered)
 
     async def wait(self) -> None:
@@ -79,7 +81,9 @@ class Reports:
 
     def _next_window(self) -> None:
         self._timer = None
-        waiting = [attempt.buffered for attempt in self._attempts.values() if attempt.buffered is not None]
+        waiting = [
+            attempt.buffered for attempt in self._attempts.values() if attempt.buffered is not None
+        ]
         self._attempts.clear()
         for report in waiting:
             self.put(report)
@@ -98,13 +102,21 @@ class Reports:
             return
         outcome = sent.result()
         if isinstance(outcome, Rejection) and outcome.reason == "LEASE_LOST":
-            self._on_lease_lost(Interrupt(lease.number, lease.created_ms, lease.token, InterruptCause.LEASE_LOST))
+            self._on_lease_lost(
+                Interrupt(lease.number, lease.created_ms, lease.token, InterruptCause.LEASE_LOST)
+            )
 
 
 def _merge(buffered: Report | None, report: Report) -> Report:
     if buffered is None:
         return report
     progress = report.progress_json if report.progress_json is not None else buffered.progress_json
-    keep = report.keep_lines if report.keep_lines is not None else None if report.lines else buffered.keep_lines
+    keep = (
+        report.keep_lines
+        if report.keep_lines is not None
+        else None
+        if report.lines
+        else buffered.keep_lines
+    )
     lines = [*buffered.lines, *report.lines][-LOG_LINES_KEPT:]
     return Report(report.lease, progress, lines, keep, blocked=report.blocked or buffered.blocked)

@@ -1,8 +1,8 @@
 """The Work RPC, a bidirectional stream between a worker and the broker.
 
-A reader task forwards the parts of each frame to the engine without waiting for results. A writer task
-sends deliveries and responses. The session ends when the stream closes, when the engine ends it, or when the worker
-sends nothing for three ping intervals.
+A reader task forwards the parts of each frame to the engine without waiting for results. A writer
+task sends deliveries and responses. The session ends when the stream closes, when the engine ends
+it, or when the worker sends nothing for three ping intervals.
 """
 
 from __future__ import annotations
@@ -121,23 +121,25 @@ class Session:
         writing = asyncio.create_task(self._write())
         try:
             await self._first_of(reading, writing)
-            # The worker has stopped sending. Respond to its pending requests, and requeue the jobs it has not been
-            # sent.
+            # The worker has stopped sending. Respond to its pending requests, and requeue the jobs
+            # it has not been sent.
             self._closing = True
             self._requeue_unsent()
             self._wake_writer.set()
             await self._first_of(writing)
         finally:
             closing = asyncio.create_task(self._close(reading, writing))
-            # gRPC cancels the call when the client disconnects, even during cleanup. Cleanup must finish, or the engine
-            # would keep dispatching jobs to this session.
+            # gRPC cancels the call when the client disconnects, even during cleanup. Cleanup must
+            # finish, or the engine would keep dispatching jobs to this session.
             while not closing.done():
                 with suppress(asyncio.CancelledError):
                     await asyncio.shield(closing)
 
     def shut_down(self, within_ms: int) -> None:
         """Ask the worker to reconnect because the broker is shutting down."""
-        self._buffer.go_away(pb.WorkResponse.GoAway(within_ms=within_ms, reason="the broker is shutting down"))
+        self._buffer.go_away(
+            pb.WorkResponse.GoAway(within_ms=within_ms, reason="the broker is shutting down")
+        )
         self._wake_writer.set()
 
     def reauthorize(self) -> None:
@@ -166,7 +168,8 @@ class Session:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._reports.close()
-        # These messages keep the whole opening frame alive, and only the cycle collector frees a session.
+        # These messages keep the whole opening frame alive, and only the cycle collector frees a
+        # session.
         self._malformed_leases = []
         in_flight = list(self._in_flight)
         for future in in_flight:
@@ -193,7 +196,8 @@ class Session:
             await self._handle_frame(_parse(message))
             del message
             if self._context.usage.memory_is_high:
-                # Settlements are never rejected, so slow the worker down to one frame per commit instead.
+                # Settlements are never rejected, so slow the worker down to one frame per commit
+                # instead.
                 await self._wait_for_capacity(1)
                 await self._reports.wait()
 
@@ -207,18 +211,22 @@ class Session:
         self._pools = _pools(opening)
         self._check_queues()
         validate.number(opening.max_frame_bytes, "open.max_frame_bytes", 0, limits.MAX_INTEGER)
-        requested_bytes = min(opening.max_frame_bytes or limits.MAX_FRAME_BYTES, limits.MAX_MESSAGE_BYTES)
+        requested_bytes = min(
+            opening.max_frame_bytes or limits.MAX_FRAME_BYTES, limits.MAX_MESSAGE_BYTES
+        )
         self._buffer.max_bytes = max(requested_bytes, self._context.limits.min_frame_bytes)
         if len(opening.resume) > MAX_RESUME:
             raise too_many_entries("open.resume", len(opening.resume), MAX_RESUME)
         leases, self._malformed_leases = workers.parse_leases(opening.resume, "open.resume")
         self._broker = self._context.broker
         self._broker.attach(
-            OpenSession(self._number, self._worker, list(self._pools.values()), leases), self._on_notice
+            OpenSession(self._number, self._worker, list(self._pools.values()), leases),
+            self._on_notice,
         )
 
     async def _handle_frame(self, frame: pb.WorkRequest) -> None:
-        # Reporting a job's outcome ends its lease, so first handle the parts of the frame that need the lease.
+        # Reporting a job's outcome ends its lease, so first handle the parts of the frame that need
+        # the lease.
         if frame.HasField("renew"):
             await self._renew(frame.renew)
         if frame.progress or frame.logs:
@@ -234,7 +242,9 @@ class Session:
         if frame.HasField("drain"):
             self._drain(frame.drain)
         if frame.HasField("ping"):
-            self._buffer.pong(validate.number(frame.ping.at_ms, "ping.at_ms", 0, limits.MAX_INTEGER))
+            self._buffer.pong(
+                validate.number(frame.ping.at_ms, "ping.at_ms", 0, limits.MAX_INTEGER)
+            )
             self._wake_writer.set()
         if frame.HasField("open"):
             raise session_protocol("`open` is allowed only in the first frame of a session")
@@ -285,7 +295,9 @@ class Session:
             # Yield so that the done callback can remove the finished command.
             await asyncio.sleep(0)
 
-    def _on_result(self, on_result: Callable[[Outcome], None], future: asyncio.Future[Outcome]) -> None:
+    def _on_result(
+        self, on_result: Callable[[Outcome], None], future: asyncio.Future[Outcome]
+    ) -> None:
         self._in_flight.discard(future)
         self._wake_writer.set()
         if future.cancelled():
@@ -302,8 +314,17 @@ class Session:
         for index, credit in enumerate(credits):
             if credit.pool not in self._pools:
                 raise invalid(f"credits[{index}].pool", f"the session has no pool {credit.pool}")
-            grants.append((credit.pool, validate.number(credit.jobs, f"credits[{index}].jobs", 0, limits.MAX_CREDIT)))
-        self._attach(AddCredit(self._number, grants, {one.pool: one.prefetch for one in credits if one.prefetch}))
+            grants.append(
+                (
+                    credit.pool,
+                    validate.number(credit.jobs, f"credits[{index}].jobs", 0, limits.MAX_CREDIT),
+                )
+            )
+        self._attach(
+            AddCredit(
+                self._number, grants, {one.pool: one.prefetch for one in credits if one.prefetch}
+            )
+        )
 
     def _report(self, frame: pb.WorkRequest) -> None:
         for message in frame.progress:
@@ -328,7 +349,9 @@ class Session:
     def _reported(self, seq: int, outcome: Outcome) -> None:
         line_count = outcome.line_count if isinstance(outcome, Reported) else 0
         stored = not isinstance(outcome, Rejection)
-        self._buffer.reported(pb.WorkResponse.Reported(seq=seq, stored=stored, line_count=line_count))
+        self._buffer.reported(
+            pb.WorkResponse.Reported(seq=seq, stored=stored, line_count=line_count)
+        )
 
     def _put_report(self, parse: Callable[[Any], Report], message: Any) -> None:
         try:
@@ -352,8 +375,8 @@ class Session:
     async def _write(self) -> None:
         while True:
             await self._wake_writer.wait()
-            # Yield once so that responses and deliveries that arrive together share a frame. A frame costs far more
-            # than a loop iteration.
+            # Yield once so that responses and deliveries that arrive together share a frame. A
+            # frame costs far more than a loop iteration.
             await asyncio.sleep(0)
             self._wake_writer.clear()
             while self._buffer:
@@ -361,8 +384,8 @@ class Session:
                 try:
                     await self._wire.write(frame)
                 except BaseException:
-                    # This includes cancellation. If the frame was sent after all, its lease tokens are now invalid, so
-                    # the worker cannot settle those jobs.
+                    # This includes cancellation. If the frame was sent after all, its lease tokens
+                    # are now invalid, so the worker cannot settle those jobs.
                     self._requeue_unsent(sent)
                     raise
                 if self._behind:
@@ -383,7 +406,9 @@ class Session:
                 buffer.interrupts(notice.interrupts)
             case Setbacks():
                 now_ms = self._context.clock.wall_ms()
-                buffer.setbacks([job_message(job, now_ms, full=job.policy is not None) for job in notice.jobs])
+                buffer.setbacks(
+                    [job_message(job, now_ms, full=job.policy is not None) for job in notice.jobs]
+                )
                 self._watch_backlog(self._max_backlog_bytes)
             case Drained():
                 buffer.drained(notice.pools or self._pools)
@@ -446,7 +471,9 @@ class Session:
         if remaining_ms <= 0:
             self.end(_idle_timeout(self.worker_id, timeout_ms))
         else:
-            self._idle_timer = self._context.timers.call_later(remaining_ms / 1_000, self._check_idle)
+            self._idle_timer = self._context.timers.call_later(
+                remaining_ms / 1_000, self._check_idle
+            )
 
 
 def _parse(message: bytes) -> pb.WorkRequest:
@@ -469,7 +496,8 @@ def _pools(opening: pb.WorkRequest.Open) -> dict[int, Pool]:
         for position, queue in enumerate(pool.queues):
             if queue in served:
                 raise invalid(
-                    f"{path}.queues[{position}]", f"queue {queue!r} is listed twice; assign each queue to one pool"
+                    f"{path}.queues[{position}]",
+                    f"queue {queue!r} is listed twice; assign each queue to one pool",
                 )
             served.add(queue)
         pools[pool.id] = pool

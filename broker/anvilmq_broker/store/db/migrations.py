@@ -17,8 +17,8 @@ _FILE_NAME: Final = re.compile(r"(\d{4})_[a-z0-9_]+\.sql")
 _CREATE_TABLE: Final = re.compile(r"(?m)^CREATE TABLE (\w+)")
 _SEPARATOR: Final = re.compile(r"(?m)^-- next$")
 _EXTRA_STATEMENTS: Final = {
-    # Schema 1 did not record whether a job chose the default limits, and never applied a handler's. Mark the stored
-    # ones as the job's own with ATTEMPTS_SOURCE and TIMEOUT_SOURCE (rule 1.15).
+    # Schema 1 did not record whether a job chose the default limits, and never applied a handler's.
+    # Mark the stored ones as the job's own with ATTEMPTS_SOURCE and TIMEOUT_SOURCE (rule 1.15).
     # Later migrations cannot tell these jobs from newer ones.
     2: (
         """UPDATE jobs SET traits = traits | CASE WHEN max_attempts = 3 THEN 16 ELSE 0 END
@@ -67,7 +67,12 @@ def check_version(current: int, latest: int) -> None:
 
 def table_names(dialect: str) -> list[str]:
     """Return the tables that the migrations create."""
-    return [name for step in load(dialect) for sql in step.statements for name in _CREATE_TABLE.findall(sql)]
+    return [
+        name
+        for step in load(dialect)
+        for sql in step.statements
+        for name in _CREATE_TABLE.findall(sql)
+    ]
 
 
 def migrate(db: Database, steps: Sequence[Step]) -> int:

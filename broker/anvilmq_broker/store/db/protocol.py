@@ -22,11 +22,13 @@ Durability = Literal["full", "relaxed"]
 class Database(ABC):
     """A single connection that runs named statements. Database failures are raised as StoreError.
 
-    After a Constraint error, roll back to a savepoint or roll back the transaction before running anything else.
-    Where a method takes `expect`, it raises AssertionError unless the statement changes exactly that many rows.
+    After a Constraint error, roll back to a savepoint or roll back the transaction before running
+    anything else. Where a method takes `expect`, it raises AssertionError unless the statement
+    changes exactly that many rows.
 
-    In a transaction, an adapter may defer a statement that returns no rows. Its error is then raised by a later call,
-    at the latest by `flush` or `commit`. Statements always take effect in order.
+    In a transaction, an adapter may defer a statement that returns no rows. Its error is then
+    raised by a later call, at the latest by `flush` or `commit`. Statements always take effect in
+    order.
     """
 
     driver: str
@@ -61,20 +63,27 @@ class Database(ABC):
         """Run a batch statement, marked `-- rows:` in its SQL file, on one or more tuples."""
 
     @abstractmethod
-    def run_each(self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None) -> list[Row]:
+    def run_each(
+        self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None
+    ) -> list[Row]:
         """Run a batch statement, marked `-- each:` in its SQL file, on a list of values."""
 
     @abstractmethod
-    def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
+    def run_pairs(
+        self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None
+    ) -> list[Row]:
         """Run a batch statement, marked `-- pairs:` in its SQL file, on the items of a mapping."""
 
     @abstractmethod
-    def insert(self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]) -> None:
+    def insert(
+        self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]
+    ) -> None:
         """Insert rows. Columns that are not named get their defaults.
 
         Args:
             shared: The columns that have the same value in every row.
-            each: The other columns, starting with the table's key, with one value per row. Without any, there is one row.
+            each: The other columns, starting with the table's key, with one value per row. Without
+                any, there is one row.
         """
 
     @abstractmethod

@@ -77,7 +77,11 @@ def parse(text: str, where: str) -> Iterator[Statement]:
         head, _, rest = block.partition("\n")
         if levels := _LEVELS.search(rest):
             for level in levels[1].split(", "):
-                yield _statement(f"{head.strip()}_by_{level}", _expand(rest, schema.PRIORITY_LEVELS[level]), where)
+                yield _statement(
+                    f"{head.strip()}_by_{level}",
+                    _expand(rest, schema.PRIORITY_LEVELS[level]),
+                    where,
+                )
         else:
             yield _statement(head.strip(), rest, where)
 
@@ -87,7 +91,14 @@ def _statement(name: str, block: str, where: str) -> Statement:
     sql = "\n".join(line for line in block.splitlines() if not line.startswith("--")).strip()
     _check_shape(name, sql, comments, where)
     params = _declared(name, comments, "params:", where)
-    shape = next((shape for shape in _SHAPES if any(comment.startswith(f"{shape}:") for comment in comments)), "")
+    shape = next(
+        (
+            shape
+            for shape in _SHAPES
+            if any(comment.startswith(f"{shape}:") for comment in comments)
+        ),
+        "",
+    )
     row = _declared(name, comments, f"{shape}:", where) if shape else {}
     used = frozenset(PARAM.findall(sql))
     if unused := (params.keys() | row.keys()) - used:
@@ -97,9 +108,13 @@ def _statement(name: str, block: str, where: str) -> Statement:
     if duplicates := params.keys() & row.keys():
         raise SqlFileError(f"{where}: {name} declares {sorted(duplicates)} twice")
     if bool(row) != (len(FROM_ROWS.findall(sql)) == 1):
-        raise SqlFileError(f"{where}: {name} must use FROM rows once if it declares rows, and never otherwise")
+        raise SqlFileError(
+            f"{where}: {name} must use FROM rows once if it declares rows, and never otherwise"
+        )
     if shape in _FIELDS and len(row) != _FIELDS[shape]:
-        raise SqlFileError(f"{where}: {name} declares {len(row)} fields as {shape}, which takes {_FIELDS[shape]}")
+        raise SqlFileError(
+            f"{where}: {name} declares {len(row)} fields as {shape}, which takes {_FIELDS[shape]}"
+        )
     if "blob" in row.values() and shape != "rows":
         raise SqlFileError(f"{where}: {name} declares a blob as {shape}; only rows carry blobs")
     return Statement(name, _expand(sql, _definitions()), params, row, shape)
@@ -133,7 +148,9 @@ def _check_shape(name: str, sql: str, comments: list[str], where: str) -> None:
 
 
 def _declared(name: str, comments: list[str], label: str, where: str) -> dict[str, str]:
-    line = ", ".join(comment.removeprefix(label) for comment in comments if comment.startswith(label))
+    line = ", ".join(
+        comment.removeprefix(label) for comment in comments if comment.startswith(label)
+    )
     types: dict[str, str] = {}
     for item in filter(None, (part.strip() for part in line.split(","))):
         param, _, kind = item.partition(" ")

@@ -24,7 +24,11 @@ class Table(NamedTuple):
     @property
     def from_clause(self) -> str:
         """The SQL that selects the table's data. Each database keeps its own migration and election state."""
-        return f"FROM meta WHERE key NOT IN ({_LOCAL_META_KEYS})" if self.name == "meta" else f'FROM "{self.name}"'
+        return (
+            f"FROM meta WHERE key NOT IN ({_LOCAL_META_KEYS})"
+            if self.name == "meta"
+            else f'FROM "{self.name}"'
+        )
 
 
 class TableAccess(Protocol):

@@ -54,10 +54,16 @@ def list_approvals(cache: Cache, db: Database, query: ListApprovals) -> Approval
         if (root := jobs.get(flow)) is None or not queue_scope.allowed(root.queue, query.allowed):
             node = jobs[step].node
             assert node is not None
-            root = replace(jobs[step], number=flow, created_ms=node.flow.created_ms, name="flow", labels={})
+            root = replace(
+                jobs[step], number=flow, created_ms=node.flow.created_ms, name="flow", labels={}
+            )
         approval = Approval(jobs[step], root, *_locate(jobs, step, items))
-        approvals.append(_with_data(cache, db, approval, query.allowed) if query.include_data else approval)
-        size += sum(len(other.data or b"") for other in (*approvals[-1].inputs, *approvals[-1].next_steps))
+        approvals.append(
+            _with_data(cache, db, approval, query.allowed) if query.include_data else approval
+        )
+        size += sum(
+            len(other.data or b"") for other in (*approvals[-1].inputs, *approvals[-1].next_steps)
+        )
     return ApprovalPage(approvals, cursor)
 
 
@@ -72,7 +78,11 @@ def waiting_roots(db: Database, before: int) -> Iterator[Row]:
 def count_by_queue(cache: Cache, db: Database, limit: int) -> Counter[str]:
     """Count the newest waiting approvals, up to `limit` in total."""
     rows = db.run("waiting_approvals", MAX_JOB_NUMBER, 0, 0, 0, limit)
-    return Counter(cache.queue_names[queue_id] for _, _, queue_id, info in rows if approval_rows.is_approval(info))
+    return Counter(
+        cache.queue_names[queue_id]
+        for _, _, queue_id, info in rows
+        if approval_rows.is_approval(info)
+    )
 
 
 def with_counts(db: Database, roots: list[JobRecord]) -> list[JobRecord]:
@@ -80,7 +90,10 @@ def with_counts(db: Database, roots: list[JobRecord]) -> list[JobRecord]:
     graphs = [root.number for root in roots if not root.finished_at_ms]
     rows = db.run_each("flow_approvals", graphs) if graphs else []
     counts = Counter(flow for flow, info in rows if approval_rows.is_approval(info))
-    return [replace(root, waiting_approvals=counts[root.number]) if root.number in counts else root for root in roots]
+    return [
+        replace(root, waiting_approvals=counts[root.number]) if root.number in counts else root
+        for root in roots
+    ]
 
 
 def _select(
@@ -111,11 +124,15 @@ def _with_ancestors(cache: Cache, db: Database, numbers: set[int]) -> dict[int, 
     while numbers:
         level = records.summaries(cache, db, sorted(numbers))
         jobs |= {job.number: job for job in level}
-        numbers = {parent.number for job in level if job.node for parent in job.node.parents} - jobs.keys()
+        numbers = {
+            parent.number for job in level if job.node for parent in job.node.parents
+        } - jobs.keys()
     return jobs
 
 
-def _locate(jobs: dict[int, JobRecord], number: int, items: Callable[[int], Sequence[msgspec.Raw]]) -> tuple[str, str]:
+def _locate(
+    jobs: dict[int, JobRecord], number: int, items: Callable[[int], Sequence[msgspec.Raw]]
+) -> tuple[str, str]:
     """Return the path of a step, and the start of the innermost item on that path."""
     keys, item = list[str](), b""
     while (node := jobs[number].node) and node.parents:
@@ -127,17 +144,24 @@ def _locate(jobs: dict[int, JobRecord], number: int, items: Callable[[int], Sequ
     return ".".join(reversed(keys)), item.decode(errors="ignore")
 
 
-def _with_data(cache: Cache, db: Database, approval: Approval, allowed: list[str] | None) -> Approval:
+def _with_data(
+    cache: Cache, db: Database, approval: Approval, allowed: list[str] | None
+) -> Approval:
     def convert(row: Row) -> StepData:
         name, number, created_ms, queue_id, state, size, content_type, data, *_ = row
-        is_shown = queue_scope.allowed(cache.queue_names[queue_id], allowed) and (size or 0) <= MAX_DATA_BYTES
+        is_shown = (
+            queue_scope.allowed(cache.queue_names[queue_id], allowed)
+            and (size or 0) <= MAX_DATA_BYTES
+        )
         shown = (data or b"") if is_shown else None
         return StepData(name, JobRef(number, created_ms), State(state), shown, content_type or "")
 
     inputs = db.run("approval_inputs", approval.step.number, MAX_DATA_BYTES, MAX_STEPS + 1)
     dependents = db.run("approval_dependents", approval.step.number, MAX_DATA_BYTES, MAX_STEPS + 1)
     # A step that runs only after a failure is not one that the approver lets through.
-    following = [row for row in dependents if graph_rows.decode_info(row[-1]).run_if is not RunIf.FAILED]
+    following = [
+        row for row in dependents if graph_rows.decode_info(row[-1]).run_if is not RunIf.FAILED
+    ]
     return replace(
         approval,
         inputs=[convert(row) for row in inputs[:MAX_STEPS]],

@@ -28,7 +28,9 @@ def must_wait(tasks: DeferredWork, command: Command) -> bool:
     if isinstance(command, BulkBatch):
         return _can_match_pending_jobs(tasks, command)
     target = command.key if isinstance(command, MergeFlow) else command
-    return isinstance(target, _KeyReference) and tasks.reserves_key(target.queue, target.name, target.key)
+    return isinstance(target, _KeyReference) and tasks.reserves_key(
+        target.queue, target.name, target.key
+    )
 
 
 def _can_match_pending_jobs(tasks: DeferredWork, command: BulkBatch) -> bool:

@@ -1,7 +1,7 @@
 """Counts the jobs that need a worker.
 
-The stored count of waiting jobs cannot be used. It includes jobs that their group blocks, and it omits delayed jobs that
-have become due.
+The stored count of waiting jobs cannot be used. It includes jobs that their group blocks, and it
+omits delayed jobs that have become due.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ def get_demand(cache: Cache, db: Database, query: GetDemand, now_ms: int) -> Dem
     active = cache.jobs_in(count_key(queue.id, State.ACTIVE))
     if throttling.is_blocked(queue.controls, active) or queue.controls.limited_until_ms > now_ms:
         return Demand(0, active)
-    # A worker that keeps up with a rate limit leaves the bucket empty. Count one job, so that it is not scaled away.
+    # A worker that keeps up with a rate limit leaves the bucket empty. Count one job, so that it is
+    # not scaled away.
     limit = max(1, throttling.allowance(queue.controls, active, MAX_RUNNABLE, now_ms))
     return Demand(_count_runnable(cache, db, queue, limit, now_ms), active)
 
@@ -44,12 +45,24 @@ def _count_runnable(cache: Cache, db: Database, queue: Queue, limit: int, now_ms
     has_groups = any(cache.group_counts.get(count_key(queue.id, state)) for state in GroupState)
     buckets = list(ready_queue.count_due(db, queue.id, now_ms, limit))
     remaining = limit - sum(due.jobs for due in buckets)
-    # Only a group's head is in the ready queue, but its concurrency may allow more members to start.
+    # Only a group's head is in the ready queue, but its concurrency may allow more members to
+    # start.
     for level, bucket, _ in buckets if has_groups else ():
         if not remaining:
             break
-        rows = db.run(_CONCURRENT_GROUPS[level], queue.id, bucket, now_ms, settings.group_concurrency, remaining)
-        for group in group_rows.load(db, queue.id, settings, [group_id for (group_id,) in rows]) if rows else ():
+        rows = db.run(
+            _CONCURRENT_GROUPS[level],
+            queue.id,
+            bucket,
+            now_ms,
+            settings.group_concurrency,
+            remaining,
+        )
+        for group in (
+            group_rows.load(db, queue.id, settings, [group_id for (group_id,) in rows])
+            if rows
+            else ()
+        ):
             remaining -= _count_behind_head(db, queue.id, group, remaining, now_ms)
     return limit - remaining
 

@@ -10,7 +10,14 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.event_filters import may_match
 from anvilmq_broker.domain.events import Kind, Run
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.events import EventFilter, EventPage, EventRecord, Position, ReadEvents, SeekEvents
+from anvilmq_broker.domain.messages.events import (
+    EventFilter,
+    EventPage,
+    EventRecord,
+    Position,
+    ReadEvents,
+    SeekEvents,
+)
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 
@@ -26,7 +33,9 @@ def seek(cache: Cache, db: Database, query: SeekEvents) -> EventPage:
     """Return the position at which a watch starts."""
     if query.after is not None:
         return _find_gap(cache, db, query.after) or EventPage([], query.after)
-    return EventPage([], _position_before(cache, db, db.scalar("first_event_after", 0) if query.oldest else None))
+    return EventPage(
+        [], _position_before(cache, db, db.scalar("first_event_after", 0) if query.oldest else None)
+    )
 
 
 def read(cache: Cache, db: Database, query: ReadEvents) -> EventPage:
@@ -40,7 +49,9 @@ def read(cache: Cache, db: Database, query: ReadEvents) -> EventPage:
     flow, scheduler = query.filter.flow, query.filter.scheduler
     records, size = [], 0
     for record in candidates:
-        if (flow and record.details.flow != flow) or (scheduler and record.details.scheduler != scheduler):
+        if (flow and record.details.flow != flow) or (
+            scheduler and record.details.scheduler != scheduler
+        ):
             continue
         if query.include_payload:
             _add_payload(db, record)
@@ -57,7 +68,8 @@ def _find_gap(cache: Cache, db: Database, after: Position) -> EventPage | None:
     """Return a page that reports missing events after the position, or None if no events are missing."""
     at_ms, last = _commit_of(db, after.number)
     if after.number >= cache.next_event or at_ms not in (0, after.at_ms):
-        # The position is from before a restore or from another database, so only its time is meaningful.
+        # The position is from before a restore or from another database, so only its time is
+        # meaningful.
         first = db.scalar("first_event_since", after.at_ms)
     elif after.number < last:
         return None
@@ -89,7 +101,8 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
     position, low, high = after, after.number + 1, after.number + MAX_SCANNED
     for first, at_ms, body in db.run("commits_between", low, high):
         if first > position.number + 1:
-            # After a clock step, pruning by age can leave a hole. The next page reports it as a gap.
+            # After a clock step, pruning by age can leave a hole. The next page reports it as a
+            # gap.
             break
         start = first
         for run in unpack_runs(body):
@@ -99,7 +112,9 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
                 offset = (number - start) * 3
                 job_number, created_ms, attempt = jobs[offset : offset + 3]
                 job = JobRef(job_number, created_ms) if job_number else None
-                if (wanted.job is None or wanted.job == job) and (not wanted.jobs or job in wanted.jobs):
+                if (wanted.job is None or wanted.job == job) and (
+                    not wanted.jobs or job in wanted.jobs
+                ):
                     records.append(EventRecord(Position(number, at_ms), job, attempt, run))
             start = end
         position = Position(min(start - 1, high), at_ms)
@@ -108,14 +123,20 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
 
 def _add_links(db: Database, records: list[EventRecord]) -> None:
     numbers = list({record.job.number for record in records if record.job})
-    links = {number: columns for number, *columns in db.run_each("links_of_jobs", numbers)} if numbers else {}
+    links = (
+        {number: columns for number, *columns in db.run_each("links_of_jobs", numbers)}
+        if numbers
+        else {}
+    )
     removed: dict[int, str] = dict(db.run_each("removed_custom_ids", numbers)) if numbers else {}
     for record in records if links or removed else ():
         if record.job is None:
             continue
         record.custom_id = removed.get(record.job.number, "")
         if record.job.number in links:
-            scheduler, tick_ms, group_id, flow_number, flow_created_ms, custom_id = links[record.job.number]
+            scheduler, tick_ms, group_id, flow_number, flow_created_ms, custom_id = links[
+                record.job.number
+            ]
             record.custom_id = custom_id or record.custom_id
             record.details = replace(
                 record.details,
@@ -130,7 +151,9 @@ def _add_payload(db: Database, record: EventRecord) -> None:
     details, job = record.details, record.job
     if job and details.kind == Kind.COMPLETED:
         completion = (job.number, record.position.at_ms)
-        for content_type, data in db.run("result_of_completion", *completion) or db.run("removed_result", *completion):
+        for content_type, data in db.run("result_of_completion", *completion) or db.run(
+            "removed_result", *completion
+        ):
             record.result, record.result_content_type = data or b"", content_type or ""
     elif job and details.kind == Kind.PROGRESS and not details.progress_json:
         record.details = replace(details, progress_json=db.scalar("get_progress", job.number) or "")

@@ -25,7 +25,8 @@ Rows = list[tuple[object, ...]]
 def export(cache: Cache, db: Database) -> dict[str, Rows]:
     """Return the rows of every table."""
     numbers = [number for (number,) in db.run("export_jobs")]
-    # The latest response to each producer. Newer ones in `cache.unfolded` have not been written to this table yet.
+    # The latest response to each producer. Newer ones in `cache.unfolded` have not been written to
+    # this table yet.
     responses = {producer_id: Response(*rest) for producer_id, *rest in db.run("export_producers")}
     return {
         "jobs": _jobs(cache, db, numbers),
@@ -52,11 +53,18 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             for parent, child, key, policy, held in db.run("export_edges")
         ],
         "groups": db.run("export_groups"),
-        "queues": [(name, controls) for _, name, controls in queue_rows.load_all(db) if controls != QueueControls()],
+        "queues": [
+            (name, controls)
+            for _, name, controls in queue_rows.load_all(db)
+            if controls != QueueControls()
+        ],
         "flows": db.run("export_flows"),
         "graph_steps": db.run("export_graph_steps"),
         "graph_dependencies": db.run("export_graph_dependencies"),
-        "templates": [export_rows.template_row(template_rows.to_template(row)) for row in db.run("export_templates")],
+        "templates": [
+            export_rows.template_row(template_rows.to_template(row))
+            for row in db.run("export_templates")
+        ],
         "template_uses": db.run("export_template_uses"),
         "template_revisions": db.run("export_template_revisions"),
         "slots": db.run("export_slots"),
@@ -64,7 +72,8 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "schedulers": [
             export_rows.scheduler_row(stored.number, stored.definition)
             for stored in sorted(
-                map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_SCHEDULERS)), key=_number
+                map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_SCHEDULERS)),
+                key=_number,
             )
         ],
         "removed_jobs": db.run("export_removed_jobs"),
@@ -76,7 +85,10 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
 
 def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
     """Return the exported row of each job, with its payload and result, in the order of `numbers`."""
-    jobs = [job_rows.to_job(row, cache.queue_names.__getitem__) for row in db.run_each("get_jobs", numbers)]
+    jobs = [
+        job_rows.to_job(row, cache.queue_names.__getitem__)
+        for row in db.run_each("get_jobs", numbers)
+    ]
     jobs_by_number = {job.number: job for job in jobs}
     bodies = records.bodies_of(db, numbers)
     return [export_rows.job_row(jobs_by_number[number], bodies[number]) for number in numbers]
@@ -85,7 +97,13 @@ def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
 def _attempt(number: int, *rest: Any) -> tuple[object, ...]:
     """Return the exported row of an attempt: its job's number, its decoded record, its lease token and its settlement."""
     *row, token, settle_outcome, settled_state = rest
-    return number, *msgspec.structs.astuple(job_rows.to_attempt(row)), token, settle_outcome, settled_state
+    return (
+        number,
+        *msgspec.structs.astuple(job_rows.to_attempt(row)),
+        token,
+        settle_outcome,
+        settled_state,
+    )
 
 
 def _number(stored: scheduler_rows.Stored) -> int:
@@ -94,4 +112,6 @@ def _number(stored: scheduler_rows.Stored) -> int:
 
 def _receipt(cache: Cache, queue_id: int, name: str, key: str, *rest: Any) -> tuple[object, ...]:
     *row, content_hash = rest
-    return msgspec.structs.astuple(job_rows.to_receipt(row, cache.queue_names[queue_id], name, key, content_hash or ""))
+    return msgspec.structs.astuple(
+        job_rows.to_receipt(row, cache.queue_names[queue_id], name, key, content_hash or "")
+    )

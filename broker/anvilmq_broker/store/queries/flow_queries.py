@@ -65,8 +65,8 @@ def held_child(cache: Cache, db: Database, job: Job) -> Job | None:
 def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound | Rejection:
     """Return a job with its descendants, starting from its flow's root if the query asks for that.
 
-    The result also counts the whole flow's jobs by state. Two cheaper forms omit those counts: `node_only` reads just
-    the one job, and `subtree_only` reads just the job and its descendants.
+    The result also counts the whole flow's jobs by state. Two cheaper forms omit those counts:
+    `node_only` reads just the one job, and `subtree_only` reads just the job and its descendants.
     """
     job = records.find_job(cache, db, query.ref)
     if job is None:
@@ -75,11 +75,19 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
         return rejections.flow_not_found(query.ref)
     root = records.find_job(cache, db, job.flow) if query.from_root else None
     top = root or job  # There is no root unless the query asks for it and retention has kept it.
-    # The source is the run's template, parameters and time. Its fields are the optional last fields of FlowFound.
-    source = astuple(_run_source(cache, db, job.flow, job.queue, query.allowed)) if query.include_source else ()
+    # The source is the run's template, parameters and time. Its fields are the optional last fields
+    # of FlowFound.
+    source = (
+        astuple(_run_source(cache, db, job.flow, job.queue, query.allowed))
+        if query.include_source
+        else ()
+    )
     if query.node_only:
         (record,) = records.summaries(cache, db, [top.number])
-        step = next((graph_rows.decode_info(info) for _, info in db.run("graph_step_info", record.number)), None)
+        step = next(
+            (graph_rows.decode_info(info) for _, info in db.run("graph_step_info", record.number)),
+            None,
+        )
         return FlowFound(FlowTree(record, step=step), {}, *source)
     if query.subtree_only:
         return FlowFound(_subtree(cache, db, query, top.number), {}, *source)
@@ -88,7 +96,9 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
     infos = graph_rows.infos(db, job.flow.number)
     steps = {number: info for number, (_, info) in infos.items()}
-    tree = flow.build_tree(query, top.number, children, partial(records.summaries, cache, db), steps)
+    tree = flow.build_tree(
+        query, top.number, children, partial(records.summaries, cache, db), steps
+    )
     if steps:
         tree = graph_queries.with_items(db, tree)
     if cache.run_slot_watches:  # If this is empty, no run is waiting for a concurrency slot.
@@ -103,23 +113,31 @@ def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
     children: dict[int, list[tuple[int, str]]] = {}
     numbers = [top]
     level = [top]
-    # `depth` counts the top job, so the last round reads one level too many. That shows which nodes have hidden children.
+    # `depth` counts the top job, so the last round reads one level too many. That shows which nodes
+    # have hidden children.
     for _ in range(query.depth):
         for child, parent, queue_id in sorted(db.run_each("subtree_edges", level)):
             children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
-        level = [child for parent in level for child, _ in children.get(parent, ())[: query.max_children]]
+        level = [
+            child for parent in level for child, _ in children.get(parent, ())[: query.max_children]
+        ]
         if not level:
             break
         numbers += level
-    steps = {number: graph_rows.decode_info(info) for number, info in db.run_each("subtree_infos", numbers)}
+    steps = {
+        number: graph_rows.decode_info(info)
+        for number, info in db.run_each("subtree_infos", numbers)
+    }
     return flow.build_tree(query, top, children, partial(records.summaries, cache, db), steps)
 
 
-def _run_source(cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None) -> RunSource:
+def _run_source(
+    cache: Cache, db: Database, root: JobRef, queue: str, allowed: list[str] | None
+) -> RunSource:
     """Return the template, parameters and time that a run started with.
 
-    The result is empty if the flow has no template, or unless the caller may access every queue of the flow and of
-    its template, because the parameters can reach any of them.
+    The result is empty if the flow has no template, or unless the caller may access every queue of
+    the flow and of its template, because the parameters can reach any of them.
     """
     rows = db.run("flow_source", root.number)
     if not rows:
@@ -163,7 +181,11 @@ def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> Flow
 
     def summarize(ref: JobRef) -> FlowSummary:
         root = roots[ref.number]
-        source = _run_source(cache, db, ref, root.queue, query.allowed) if query.include_source else RunSource()
+        source = (
+            _run_source(cache, db, ref, root.queue, query.allowed)
+            if query.include_source
+            else RunSource()
+        )
         return FlowSummary(
             root,
             progress[ref].started_at_ms,
@@ -176,7 +198,9 @@ def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> Flow
             source.time_zone,
         )
 
-    return FlowsFound([summarize(ref) for ref in query.flows if ref in progress and ref.number in roots])
+    return FlowsFound(
+        [summarize(ref) for ref in query.flows if ref in progress and ref.number in roots]
+    )
 
 
 def _previews(object_json: str) -> dict[str, str]:
@@ -199,7 +223,19 @@ def _children(cache: Cache, db: Database, query: GetChildren) -> ChildPage | Rej
 def _each_child(cache: Cache, db: Database, query: GetChildren) -> Iterator[Child]:
     after = query.after
     while rows := db.run("children_page", query.ref.number, after, _PAGE):
-        for key, number, created_ms, queue_id, name, state, reason, message, value, content_type, *rest in rows:
+        for (
+            key,
+            number,
+            created_ms,
+            queue_id,
+            name,
+            state,
+            reason,
+            message,
+            value,
+            content_type,
+            *rest,
+        ) in rows:
             custom_id, *error = rest
             yield Child(
                 key=key,
@@ -230,18 +266,26 @@ class _Root(msgspec.Struct):
 def _list(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> JobPage:
     """Return one page of the roots of matching flows, with their waits for slots and their approval counts."""
     numbers, cursor = _select_roots(cache, db, query, now_ms)
-    roots = graph_queries.roots_with_slot_waits(cache, db, records.summaries(cache, db, numbers), query.allowed)
+    roots = graph_queries.roots_with_slot_waits(
+        cache, db, records.summaries(cache, db, numbers), query.allowed
+    )
     return JobPage(approval_queries.with_counts(db, roots), cursor)
 
 
-def _select_roots(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> tuple[list[int], int | None]:
+def _select_roots(
+    cache: Cache, db: Database, query: ListFlows, now_ms: int
+) -> tuple[list[int], int | None]:
     page: list[int] = []
     last = query.after
-    for scanned, (number, queue_id, state, run_at, template, created_ms) in enumerate(_roots(db, query)):
+    for scanned, (number, queue_id, state, run_at, template, created_ms) in enumerate(
+        _roots(db, query)
+    ):
         if scanned == filters.MAX_SCANNED_ROWS:
             return page, last
         root = _Root(cache.queue_names[queue_id], State(state), run_at)
-        is_in_range = query.created_after_ms < created_ms < (query.created_before_ms or created_ms + 1)
+        is_in_range = (
+            query.created_after_ms < created_ms < (query.created_before_ms or created_ms + 1)
+        )
         if is_in_range and filters.flow_matches(query, root, template, now_ms):
             if len(page) == query.limit:
                 return page, page[-1]

@@ -28,10 +28,17 @@ def explain(db: Database, job: Job) -> Wait | None:
     """Return what a held node is waiting for, or None if it is waiting for its items like any other parent."""
     rows = db.run("graph_step_info", job.number)
     name, info = (rows[0][0], graph_rows.decode_info(rows[0][1])) if rows else ("", None)
-    if info is None or (not name and info.kind is StepKind.TEMPLATE and not job.called and not job.started_at_ms):
+    if info is None or (
+        not name and info.kind is StepKind.TEMPLATE and not job.called and not job.started_at_ms
+    ):
         return Wait(WaitReason.PARALLELISM, since_at_ms=job.created_ms)
     if info.kind is StepKind.SIGNAL and job.started_at_ms:
-        return Wait(WaitReason.APPROVAL, since_at_ms=job.started_at_ms, until_at_ms=job.expires_at_ms, steps=(name,))
+        return Wait(
+            WaitReason.APPROVAL,
+            since_at_ms=job.started_at_ms,
+            until_at_ms=job.expires_at_ms,
+            steps=(name,),
+        )
     if info.kind is StepKind.ROOT or (job.is_jobless and job.started_at_ms):
         if not (outcomes := _outcomes(db, "step_outcomes", job.number)):
             return None
@@ -41,12 +48,16 @@ def explain(db: Database, job: Job) -> Wait | None:
         if info.cleanup:
             ((_, owner),) = db.run_each("graphs_of_steps", [job.number])
             outcomes = [
-                step for step in _outcomes(db, "step_outcomes", owner) if step.unfinished and not step.cleanup
+                step
+                for step in _outcomes(db, "step_outcomes", owner)
+                if step.unfinished and not step.cleanup
             ] or outcomes
     unfinished = [step for step in outcomes if step.unfinished]
     return Wait(
         WaitReason.STEPS,
-        JobRef(unfinished[0].number, db.scalar("job_created_ms", unfinished[0].number)) if unfinished else None,
+        JobRef(unfinished[0].number, db.scalar("job_created_ms", unfinished[0].number))
+        if unfinished
+        else None,
         since_at_ms=job.created_ms,
         until_at_ms=job.expires_at_ms if job.is_jobless else 0,
         pending_children=len(unfinished),
@@ -68,10 +79,16 @@ def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None
     return _slot_waits(cache, db, waiting, allowed).get(outermost)
 
 
-def with_slot_waits(cache: Cache, db: Database, tree: FlowTree, allowed: list[str] | None) -> FlowTree:
+def with_slot_waits(
+    cache: Cache, db: Database, tree: FlowTree, allowed: list[str] | None
+) -> FlowTree:
     """Return the tree with `wait` filled in for each graph that is waiting for a concurrency slot."""
     # Every graph that waits for a slot is in `run_slot_watches`, so the other nodes need no query.
-    watched = [node.job.number for node in step_details.walk(tree) if node.job.number in cache.run_slot_watches]
+    watched = [
+        node.job.number
+        for node in step_details.walk(tree)
+        if node.job.number in cache.run_slot_watches
+    ]
     waits = _slot_waits(cache, db, watched, allowed)
 
     def describe(node: FlowTree) -> FlowTree:
@@ -88,18 +105,26 @@ def roots_with_slot_waits(
     # Every run that waits for a slot is in `run_slot_watches`, so the others need no query.
     watched = [root.number for root in roots if root.number in cache.run_slot_watches]
     waits = _slot_waits(cache, db, watched, allowed)
-    return [replace(root, wait=waits[root.number]) if root.number in waits else root for root in roots]
+    return [
+        replace(root, wait=waits[root.number]) if root.number in waits else root for root in roots
+    ]
 
 
-def _slot_waits(cache: Cache, db: Database, graphs: list[int], allowed: list[str] | None) -> dict[int, Wait]:
+def _slot_waits(
+    cache: Cache, db: Database, graphs: list[int], allowed: list[str] | None
+) -> dict[int, Wait]:
     waits = {}
     for graph, since_ms, until_ms, ahead, number, created_ms, queue_id in (
         db.run_each("slot_waits", graphs, view.MAX_JOBS_AHEAD) if graphs else ()
     ):
-        is_visible = number is not None and queue_scope.allowed(cache.queue_names[queue_id], allowed)
+        is_visible = number is not None and queue_scope.allowed(
+            cache.queue_names[queue_id], allowed
+        )
         holder = JobRef(number, created_ms) if is_visible else None
         until_at_ms = 0 if cache.restore_held_at_ms else until_ms or 0
-        waits[graph] = Wait(WaitReason.SLOT, holder, since_at_ms=since_ms, until_at_ms=until_at_ms, jobs_ahead=ahead)
+        waits[graph] = Wait(
+            WaitReason.SLOT, holder, since_at_ms=since_ms, until_at_ms=until_at_ms, jobs_ahead=ahead
+        )
     return waits
 
 
@@ -111,7 +136,8 @@ def with_items(db: Database, tree: FlowTree) -> FlowTree:
         keys = (int(child.job.node.key) if child.job.node else -1 for child in children)
         previews = (bytes(values.get(key, b""))[:ITEM_BYTES] for key in keys)
         children = [
-            replace(child, item=text.decode(errors="ignore")) for child, text in zip(children, previews, strict=True)
+            replace(child, item=text.decode(errors="ignore"))
+            for child, text in zip(children, previews, strict=True)
         ]
     return replace(tree, children=children)
 

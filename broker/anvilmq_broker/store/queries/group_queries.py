@@ -38,13 +38,25 @@ def counts(cache: Cache) -> dict[tuple[str, GroupState], int]:
 
 def totals(cache: Cache, queue_id: int) -> tuple[int, int, int]:
     """Return the number of groups in a queue, and how many of them are blocked and halted."""
-    by_state = {state: cache.group_counts.get(count_key(queue_id, state), 0) for state in GroupState}
-    return sum(by_state.values()), sum(by_state[state] for state in BLOCKED), by_state[GroupState.HALTED]
+    by_state = {
+        state: cache.group_counts.get(count_key(queue_id, state), 0) for state in GroupState
+    }
+    return (
+        sum(by_state.values()),
+        sum(by_state[state] for state in BLOCKED),
+        by_state[GroupState.HALTED],
+    )
 
 
-def longest_waits(cache: Cache, db: Database, names: Iterable[str], now_ms: int) -> dict[str, GroupWait]:
+def longest_waits(
+    cache: Cache, db: Database, names: Iterable[str], now_ms: int
+) -> dict[str, GroupWait]:
     """Return the longest wait behind a group in each of these queues that has one."""
-    queue_ids = [queue_id for queue_id in (cache.queues[name].id for name in names) if _held_groups(cache, queue_id)]
+    queue_ids = [
+        queue_id
+        for queue_id in (cache.queues[name].id for name in names)
+        if _held_groups(cache, queue_id)
+    ]
     scopes = [
         (queue_id, int(state))
         for queue_id in queue_ids
@@ -53,16 +65,26 @@ def longest_waits(cache: Cache, db: Database, names: Iterable[str], now_ms: int)
     ]
     if not scopes:
         return {}
-    rows = db.run_rows("group_waits", scopes, now_ms, max(_MAX_CHECKED_WAITS // len(scopes), 5), *_HELD)
-    # Other jobs, such as those of a paused group, can fill that sample. So also read the groups of as many queues as fit.
-    costs = sorted((totals(cache, one)[0] + _CHECKED_MEMBERS * _held_groups(cache, one), one) for one in queue_ids)
+    rows = db.run_rows(
+        "group_waits", scopes, now_ms, max(_MAX_CHECKED_WAITS // len(scopes), 5), *_HELD
+    )
+    # Other jobs, such as those of a paused group, can fill that sample. So also read the groups of
+    # as many queues as fit.
+    costs = sorted(
+        (totals(cache, one)[0] + _CHECKED_MEMBERS * _held_groups(cache, one), one)
+        for one in queue_ids
+    )
     if fitting := bisect_right(list(accumulate(cost for cost, _ in costs)), _MAX_CHECKED_WAITS):
         chosen = [queue_id for _, queue_id in costs[:fitting]]
-        rows += db.run_each("waits_of_groups", chosen, now_ms, _MAX_CHECKED_WAITS, _CHECKED_MEMBERS, *_HELD)
+        rows += db.run_each(
+            "waits_of_groups", chosen, now_ms, _MAX_CHECKED_WAITS, _CHECKED_MEMBERS, *_HELD
+        )
     waits: dict[str, GroupWait] = {}
     for queue_id, group_id, run_at, order_key, *holder in rows:
         name = cache.queue_names[queue_id]
-        age_ms = now_ms - group_rules.due_at(cache.queues[name].controls.settings, run_at, order_key)
+        age_ms = now_ms - group_rules.due_at(
+            cache.queues[name].controls.settings, run_at, order_key
+        )
         if name not in waits or age_ms > waits[name].age_ms:
             waits[name] = GroupWait(group_id, age_ms, JobRef(*holder))
     return waits
@@ -72,7 +94,9 @@ def _held_groups(cache: Cache, queue_id: int) -> int:
     return sum(cache.group_counts.get(count_key(queue_id, state), 0) for state in _HELD)
 
 
-def get_group(cache: Cache, db: Database, query: messages.GetGroup, now_ms: int) -> messages.GroupFound | Rejection:
+def get_group(
+    cache: Cache, db: Database, query: messages.GetGroup, now_ms: int
+) -> messages.GroupFound | Rejection:
     if (queue := cache.queues.get(query.queue)) is not None:
         (group,) = group_rows.load(db, queue.id, queue.controls.settings, [query.group_id])
         if group.state != GroupState.EMPTY:
@@ -80,7 +104,9 @@ def get_group(cache: Cache, db: Database, query: messages.GetGroup, now_ms: int)
     return rejections.group_not_found(query.queue, query.group_id)
 
 
-def list_groups(cache: Cache, db: Database, query: messages.ListGroups, now_ms: int) -> messages.GroupPage:
+def list_groups(
+    cache: Cache, db: Database, query: messages.ListGroups, now_ms: int
+) -> messages.GroupPage:
     queue = cache.queues.get(query.queue)
     if queue is None:
         return messages.GroupPage([], None)
@@ -97,7 +123,9 @@ def _page(db: Database, queue_id: int, query: messages.ListGroups) -> tuple[list
     """Return the matching IDs and the ID at which the next page starts."""
     group_ids: list[str] = []
     rows = group_rows.scan(db, queue_id, query.after or query.prefix, max(query.limit + 1, 100))
-    for scanned, (group_id, state) in enumerate(takewhile(lambda row: row[0].startswith(query.prefix), rows)):
+    for scanned, (group_id, state) in enumerate(
+        takewhile(lambda row: row[0].startswith(query.prefix), rows)
+    ):
         if len(group_ids) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return group_ids, group_id
         if query.halted_only and state != GroupState.HALTED:
@@ -111,7 +139,9 @@ def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> message
     head, wait, age_ms = head_of(db, group), None, 0
     if head is not None:
         due_at = group.due_at(group.head_run_at, group.head_order_key)
-        wait = explain(db, queue_id, group, head, due_at, now_ms) or Wait(WaitReason.NEXT, since_at_ms=due_at)
+        wait = explain(db, queue_id, group, head, due_at, now_ms) or Wait(
+            WaitReason.NEXT, since_at_ms=due_at
+        )
         age_ms = max(0, now_ms - due_at)
     return messages.GroupRecord(
         group_id=group.group_id,
@@ -127,7 +157,9 @@ def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> message
     )
 
 
-def explain(db: Database, queue_id: int, group: Group, member: JobRef, due_at: int, now_ms: int) -> Wait | None:
+def explain(
+    db: Database, queue_id: int, group: Group, member: JobRef, due_at: int, now_ms: int
+) -> Wait | None:
     """Return why a job that is due at `due_at` is blocked by its group, or None if it is not blocked."""
     if due_at > now_ms:
         return Wait(WaitReason.DELAY, since_at_ms=member.created_ms, until_at_ms=due_at)
@@ -136,17 +168,26 @@ def explain(db: Database, queue_id: int, group: Group, member: JobRef, due_at: i
         since = group.halted_at or group.paused_at or 0
         return Wait(WaitReason.GROUP_PAUSED, _halted_by(db, queue_id, group), since_at_ms=since)
     if state is GroupState.BUSY:
-        ((number, created_ms, worker_id, started_at),) = db.run("group_active_job", queue_id, group.group_id)
+        ((number, created_ms, worker_id, started_at),) = db.run(
+            "group_active_job", queue_id, group.group_id
+        )
         return Wait(WaitReason.GROUP_BUSY, JobRef(number, created_ms), worker_id, started_at)
     if (head_due_at := group.due_at(group.head_run_at, group.head_order_key)) > now_ms:
-        return Wait(WaitReason.GROUP_BACKOFF, head_of(db, group), since_at_ms=due_at, until_at_ms=head_due_at)
+        return Wait(
+            WaitReason.GROUP_BACKOFF,
+            head_of(db, group),
+            since_at_ms=due_at,
+            until_at_ms=head_due_at,
+        )
     if (until := group.rate_limited_until()) > now_ms:
         return Wait(WaitReason.RATE_LIMITED, since_at_ms=due_at, until_at_ms=until, by_group=True)
     return None
 
 
 def head_of(db: Database, group: Group) -> JobRef | None:
-    return None if group.head is None else JobRef(group.head, db.scalar("job_created_ms", group.head))
+    return (
+        None if group.head is None else JobRef(group.head, db.scalar("job_created_ms", group.head))
+    )
 
 
 def _halted_by(db: Database, queue_id: int, group: Group) -> JobRef | None:

@@ -37,7 +37,9 @@ def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPa
     selected: list[Candidate] = []
     total, skipped, last = 0, 0, None
     more = capped = False
-    for scanned, job in enumerate(_with_payloads(db, query.filter, scan(cache, db, query, skip_empty=True))):
+    for scanned, job in enumerate(
+        _with_payloads(db, query.filter, scan(cache, db, query, skip_empty=True))
+    ):
         if scanned == (query.scan_limit or filters.MAX_SCANNED_ROWS):
             more = capped = True
             break
@@ -54,7 +56,12 @@ def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPa
                 skipped += 1
             elif not full:
                 selected.append(job)
-    page = _annotate(db, query, selected, _load_page(cache, db, [job.number for job in selected], full=query.full))
+    page = _annotate(
+        db,
+        query,
+        selected,
+        _load_page(cache, db, [job.number for job in selected], full=query.full),
+    )
     if len(page) < len(selected):
         more, last = True, selected[len(page) - 1]
     if not counting:
@@ -67,21 +74,32 @@ def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPa
 
 
 def _group_errors(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:
-    retrying = replace(query, filter=replace(query.filter, retrying=True), oldest_first=False, limit=ROWS)
-    failed = replace(retrying, filter=replace(query.filter, states=[State.FAILED]), by_finish_time=True)
+    retrying = replace(
+        query, filter=replace(query.filter, retrying=True), oldest_first=False, limit=ROWS
+    )
+    failed = replace(
+        retrying, filter=replace(query.filter, states=[State.FAILED]), by_finish_time=True
+    )
     states = set(query.filter.states or State)
     scans = []
     if not query.after_finished_ms and states & set(QUEUED):
         scans.append(scan(cache, db, replace(retrying, by_finish_time=False), skip_empty=True))
     if State.FAILED in states and not query.filter.retrying:
         scans.append(
-            scan(cache, db, failed if query.after_finished_ms else replace(failed, after=None), skip_empty=True)
+            scan(
+                cache,
+                db,
+                failed if query.after_finished_ms else replace(failed, after=None),
+                skip_empty=True,
+            )
         )
     candidates = _with_payloads(db, query.filter, chain(*scans))
     groups: dict[str, ErrorGroup] = {}
     for job in islice(candidates, query.scan_limit or filters.MAX_SCANNED_ROWS):
         last = job
-        if (error := job.details.last_error) and filters.matches(query.filter, job, job.labels, now_ms, job.details):
+        if (error := job.details.last_error) and filters.matches(
+            query.filter, job, job.labels, now_ms, job.details
+        ):
             at_ms, ref, pattern = (
                 job.finished_at_ms or job.started_at_ms,
                 JobRef(job.number, job.created_ms),
@@ -105,7 +123,9 @@ def _group_errors(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> J
     )
 
 
-def _with_payloads(db: Database, job_filter: JobFilter, jobs: Iterator[Candidate]) -> Iterator[Candidate]:
+def _with_payloads(
+    db: Database, job_filter: JobFilter, jobs: Iterator[Candidate]
+) -> Iterator[Candidate]:
     """Add the payloads to the candidates if the filter searches them."""
     if not (job_filter.search and job_filter.search_contents):
         yield from jobs
@@ -118,13 +138,21 @@ def _with_payloads(db: Database, job_filter: JobFilter, jobs: Iterator[Candidate
 
 
 def _small_payloads(db: Database, jobs: list[Candidate]) -> dict[int, bytes]:
-    return dict(db.run_each("get_small_payloads", [job.number for job in jobs], _MAX_SEARCHED_PAYLOAD_BYTES))
+    return dict(
+        db.run_each("get_small_payloads", [job.number for job in jobs], _MAX_SEARCHED_PAYLOAD_BYTES)
+    )
 
 
-def _annotate(db: Database, query: ListJobs, jobs: list[Candidate], page: list[JobRecord]) -> list[JobRecord]:
+def _annotate(
+    db: Database, query: ListJobs, jobs: list[Candidate], page: list[JobRecord]
+) -> list[JobRecord]:
     payloads = _small_payloads(db, jobs) if query.previews and jobs else {}
     return [
-        replace(record, last_error=job.details.last_error, data_preview=payloads.get(job.number, b"")[:_PREVIEW_BYTES])
+        replace(
+            record,
+            last_error=job.details.last_error,
+            data_preview=payloads.get(job.number, b"")[:_PREVIEW_BYTES],
+        )
         for job, record in zip(jobs, page, strict=False)
     ]
 
@@ -134,7 +162,11 @@ def _load_page(cache: Cache, db: Database, numbers: list[int], *, full: bool) ->
     page: list[JobRecord] = []
     free_bytes = PAGE_BYTES
     while chunk := numbers[len(page) : len(page) + _RECORDS_PER_LOAD]:
-        loaded = records.full_records(cache, db, chunk, free_bytes) if full else records.summaries(cache, db, chunk)
+        loaded = (
+            records.full_records(cache, db, chunk, free_bytes)
+            if full
+            else records.summaries(cache, db, chunk)
+        )
         assert loaded, "a listed job has no payload row"
         for record in loaded:
             page.append(record)
@@ -147,8 +179,11 @@ def _load_page(cache: Cache, db: Database, numbers: list[int], *, full: bool) ->
 def _known_total(cache: Cache, job_filter: JobFilter) -> int | None:
     """Return the total from the cached counts, or None if they do not cover this filter."""
     by_state = JobFilter(queue=job_filter.queue, states=job_filter.states)
-    # A delayed job that is due is reported as waiting, so the counts are only exact for both states together.
-    if job_filter != by_state or (State.WAITING in job_filter.states) != (State.DELAYED in job_filter.states):
+    # A delayed job that is due is reported as waiting, so the counts are only exact for both states
+    # together.
+    if job_filter != by_state or (State.WAITING in job_filter.states) != (
+        State.DELAYED in job_filter.states
+    ):
         return None
     return sum(
         jobs

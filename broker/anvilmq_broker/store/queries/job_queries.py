@@ -12,7 +12,14 @@ from anvilmq_broker.domain.jobs import checkpoints, view
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.attempts import LogLine
 from anvilmq_broker.domain.messages.common import JobRef, Node
-from anvilmq_broker.domain.messages.jobs import AttemptRecord, GetJob, JobFound, ListJobLogs, LogPage, Wait
+from anvilmq_broker.domain.messages.jobs import (
+    AttemptRecord,
+    GetJob,
+    JobFound,
+    ListJobLogs,
+    LogPage,
+    Wait,
+)
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.store import ready_queue
 from anvilmq_broker.store.cache import Cache
@@ -28,21 +35,39 @@ from anvilmq_broker.store.queries import (
 from anvilmq_broker.store.rows import checkpoint_rows, group_rows, job_rows, template_uses
 
 
-def get_jobs(cache: Cache, db: Database, queries: Sequence[GetJob], now_ms: int) -> list[JobFound | Rejection]:
+def get_jobs(
+    cache: Cache, db: Database, queries: Sequence[GetJob], now_ms: int
+) -> list[JobFound | Rejection]:
     """Run several queries, which share the statements that load the jobs."""
     loaded = records.load_jobs(cache, db, sorted({query.ref.number for query in queries}))
     found = {job.ref: (job, labels, node) for job, labels, node in loaded}
     full = sorted({query.ref.number for query in queries if query.full and query.ref in found})
-    detailed = sorted({query.ref.number for query in queries if (query.full or query.wait) and query.ref in found})
+    detailed = sorted(
+        {query.ref.number for query in queries if (query.full or query.wait) and query.ref in found}
+    )
     bodies = records.bodies_of(db, full) if full else {}
     attempts = records.attempts_of(db, detailed) if detailed else {}
 
     def respond(query: GetJob) -> JobFound:
         job, labels, node = found[query.ref]
-        body = bodies[job.number] if query.full else view.Body(labels=job_rows.unpack_strings(labels))
-        return _describe(cache, db, query, now_ms, job=job, body=body, attempts=attempts.get(job.number, []), node=node)
+        body = (
+            bodies[job.number] if query.full else view.Body(labels=job_rows.unpack_strings(labels))
+        )
+        return _describe(
+            cache,
+            db,
+            query,
+            now_ms,
+            job=job,
+            body=body,
+            attempts=attempts.get(job.number, []),
+            node=node,
+        )
 
-    return [respond(query) if query.ref in found else rejections.job_not_found(query.ref) for query in queries]
+    return [
+        respond(query) if query.ref in found else rejections.job_not_found(query.ref)
+        for query in queries
+    ]
 
 
 def _describe(
@@ -56,16 +81,26 @@ def _describe(
     attempts: list[AttemptRecord],
     node: Node | None,
 ) -> JobFound:
-    wait = graph_queries.explain_slot(cache, db, job, query.allowed) if query.wait and job.is_held else None
+    wait = (
+        graph_queries.explain_slot(cache, db, job, query.allowed)
+        if query.wait and job.is_held
+        else None
+    )
     wait = wait or (_wait(cache, db, job, attempts, now_ms) if query.wait else None)
     if wait is not None:
-        if job.is_held and cache.restore_held_at_ms:  # No step or graph times out during the hold (rule 8.7).
+        if (
+            job.is_held and cache.restore_held_at_ms
+        ):  # No step or graph times out during the hold (rule 8.7).
             wait = msgspec.structs.replace(wait, until_at_ms=0)
         wait = queue_queries.explain_wait(cache, job.queue, wait, now_ms)
     stored = None
     if job.durable and query.wait:
         loaded = checkpoint_rows.load(db, [job.number], steps=query.full)[job.number]
-        stored = loaded if cache.restore_held_at_ms else [checkpoints.as_of(one, now_ms) for one in loaded]
+        stored = (
+            loaded
+            if cache.restore_held_at_ms
+            else [checkpoints.as_of(one, now_ms) for one in loaded]
+        )
         if wait is not None and wait.reason is WaitReason.DELAY and job.is_suspended(now_ms):
             wait = msgspec.structs.replace(
                 wait,
@@ -86,7 +121,9 @@ def _describe(
     return JobFound(msgspec.structs.replace(record, wait=wait) if wait else record)
 
 
-def _wait(cache: Cache, db: Database, job: Job, attempts: list[AttemptRecord], now_ms: int) -> Wait | None:
+def _wait(
+    cache: Cache, db: Database, job: Job, attempts: list[AttemptRecord], now_ms: int
+) -> Wait | None:
     if job.is_held and (wait := graph_queries.explain(db, job)) is not None:
         return wait
     held = flow_queries.held_child(cache, db, job) if job.pending else None
@@ -95,21 +132,37 @@ def _wait(cache: Cache, db: Database, job: Job, attempts: list[AttemptRecord], n
         return wait
     if job.successor:
         return deduplication_queries.explain(cache, db, job, now_ms)
-    return _wait_in_group(cache, db, job, now_ms) if job.group_id else _with_suspects(cache, db, job, job, wait)
+    return (
+        _wait_in_group(cache, db, job, now_ms)
+        if job.group_id
+        else _with_suspects(cache, db, job, job, wait)
+    )
 
 
 def _with_suspects(cache: Cache, db: Database, job: Job, head: Job, wait: Wait) -> Wait:
     """List the running suspects if `head`, which is the job itself or the head of its group, is a suspect too."""
-    rows = db.run_each("suspects_among", sorted({head.number, *cache.suspects})) if head.stalled else []
+    rows = (
+        db.run_each("suspects_among", sorted({head.number, *cache.suspects}))
+        if head.stalled
+        else []
+    )
     if all(number != head.number for number, *_ in rows):
         return wait
-    running = {worker_id: JobRef(number, created_ms) for number, created_ms, worker_id, _ in rows if worker_id}
-    return msgspec.structs.replace(wait, running_suspects=running, behind_suspect=head.number != job.number)
+    running = {
+        worker_id: JobRef(number, created_ms)
+        for number, created_ms, worker_id, _ in rows
+        if worker_id
+    }
+    return msgspec.structs.replace(
+        wait, running_suspects=running, behind_suspect=head.number != job.number
+    )
 
 
 def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
     queue_id = cache.queues[job.queue].id
-    (group,) = group_rows.load(db, queue_id, cache.queues[job.queue].controls.settings, [job.group_id])
+    (group,) = group_rows.load(
+        db, queue_id, cache.queues[job.queue].controls.settings, [job.group_id]
+    )
     due_at = group.due_at(job.run_at_ms, job.order_key)
     if (blocked := group_queries.explain(db, queue_id, group, job.ref, due_at, now_ms)) is not None:
         return blocked
@@ -119,7 +172,9 @@ def _wait_in_group(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
     ahead = _ahead(cache, db, head, now_ms)
     position = (job.group_id, job.order_key, job.number)
     ahead += db.scalar("group_members_before", queue_id, *position, view.MAX_JOBS_AHEAD - ahead)
-    return _with_suspects(cache, db, job, head, Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead))
+    return _with_suspects(
+        cache, db, job, head, Wait(WaitReason.NEXT, since_at_ms=due_at, jobs_ahead=ahead)
+    )
 
 
 def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:
@@ -127,9 +182,14 @@ def _ahead(cache: Cache, db: Database, job: Job, now_ms: int) -> int:
     if job.ready_at_ms is None or job.ready_seq is None:
         return 0
     queue = cache.queues[job.queue].id
-    ahead = sum(due.jobs for due in ready_queue.count_due(db, queue, now_ms, view.MAX_JOBS_AHEAD, job.priority))
+    ahead = sum(
+        due.jobs
+        for due in ready_queue.count_due(db, queue, now_ms, view.MAX_JOBS_AHEAD, job.priority)
+    )
     position = (job.priority, job.ready_at_ms, job.ready_seq)
-    return ahead + int(db.scalar("due_before", queue, *position, now_ms, view.MAX_JOBS_AHEAD - ahead))
+    return ahead + int(
+        db.scalar("due_before", queue, *position, now_ms, view.MAX_JOBS_AHEAD - ahead)
+    )
 
 
 def list_logs(cache: Cache, db: Database, query: ListJobLogs) -> LogPage | Rejection:

@@ -53,7 +53,9 @@ class Candidate(msgspec.Struct, gc=False):
         return self.state >= State.COMPLETED
 
 
-def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = False) -> Iterator[Candidate]:
+def scan(
+    cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = False
+) -> Iterator[Candidate]:
     """Yield candidates in page order, using the narrowest index that the filter allows.
 
     `skip_empty` relies on the committed job counts, so it must not be set inside a transaction.
@@ -66,7 +68,9 @@ def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = Fals
         yield from _by_finish_time(cache, db, query, _scopes(cache, job_filter, job_filter.states))
         return
     if job_filter.retrying and not query.oldest_first:
-        yield from _merge(cache, db, query, {"newest_restarted_jobs": _scopes(cache, job_filter, QUEUED)})
+        yield from _merge(
+            cache, db, query, {"newest_restarted_jobs": _scopes(cache, job_filter, QUEUED)}
+        )
         return
     if job_filter.flow is not None:
         name = "oldest_jobs_of_flow" if query.oldest_first else "newest_jobs_of_flow"
@@ -85,7 +89,9 @@ def scan(cache: Cache, db: Database, query: ListJobs, *, skip_empty: bool = Fals
             yield from _merge(cache, db, query, {name: scopes})
             return
     if not job_filter.queue:
-        yield from _pages(cache, db, "oldest_jobs" if query.oldest_first else "newest_jobs", (), query)
+        yield from _pages(
+            cache, db, "oldest_jobs" if query.oldest_first else "newest_jobs", (), query
+        )
         return
     queue = cache.queues.get(job_filter.queue)
     if queue is None:
@@ -100,12 +106,23 @@ def _with_custom_id(cache: Cache, db: Database, query: ListJobs) -> list[Candida
     wanted = query.filter
     names = [wanted.queue] if wanted.queue else cache.queues
     custom_ids = sorted(wanted.custom_ids) or [wanted.custom_id]
-    keys = [(cache.queues[name].id, text) for name in names if name in cache.queues for text in custom_ids]
-    jobs = load_candidates(cache, db, [row[2] for row in db.run_rows("find_custom_ids", keys)] if keys else [])
+    keys = [
+        (cache.queues[name].id, text)
+        for name in names
+        if name in cache.queues
+        for text in custom_ids
+    ]
+    jobs = load_candidates(
+        cache, db, [row[2] for row in db.run_rows("find_custom_ids", keys)] if keys else []
+    )
     order = _finish_order if query.by_finish_time else lambda job: (0, job.number)
     if query.after is not None:
         start = (query.after_finished_ms if query.by_finish_time else 0, query.after)
-        jobs = [job for job in jobs if (order(job) > start if query.oldest_first else order(job) < start)]
+        jobs = [
+            job
+            for job in jobs
+            if (order(job) > start if query.oldest_first else order(job) < start)
+        ]
     return sorted(jobs, key=order, reverse=not query.oldest_first)
 
 
@@ -120,7 +137,9 @@ def _scopes(cache: Cache, job_filter: JobFilter, states: Sequence[State]) -> lis
     ]
 
 
-def _by_finish_time(cache: Cache, db: Database, query: ListJobs, scopes: list[tuple[int, int]]) -> Iterator[Candidate]:
+def _by_finish_time(
+    cache: Cache, db: Database, query: ListJobs, scopes: list[tuple[int, int]]
+) -> Iterator[Candidate]:
     job_filter = query.filter
     if query.after is not None:
         start = (query.after_finished_ms, query.after)
@@ -131,18 +150,31 @@ def _by_finish_time(cache: Cache, db: Database, query: ListJobs, scopes: list[tu
 
     finished = "first_finished_jobs" if query.oldest_first else "last_finished_jobs"
     completed = "first_completed_jobs" if query.oldest_first else "last_completed_jobs"
-    scans = {finished: scopes, completed: [scope for scope in scopes if scope[1] == State.COMPLETED]}
-    after_ms, before_ms = job_filter.finished_after_ms, job_filter.finished_before_ms or _END_OF_TIME_MS
+    scans = {
+        finished: scopes,
+        completed: [scope for scope in scopes if scope[1] == State.COMPLETED],
+    }
+    after_ms, before_ms = (
+        job_filter.finished_after_ms,
+        job_filter.finished_before_ms or _END_OF_TIME_MS,
+    )
     merged = _merge(cache, db, query, scans, start)
     return takewhile(lambda job: after_ms <= job.finished_at_ms <= before_ms, merged)
 
 
 def _merge(
-    cache: Cache, db: Database, query: ListJobs, scans: dict[str, list[Scope]], start: Key | None = None
+    cache: Cache,
+    db: Database,
+    query: ListJobs,
+    scans: dict[str, list[Scope]],
+    start: Key | None = None,
 ) -> Iterator[Candidate]:
     """Yield the jobs that each statement finds in its scopes. Without `start`, they are ordered by number."""
     start, size = start or (0, _first_number(query)), min(query.limit + 1, ROWS)
-    sources = [merged_scans.keys(db, *scan, start, query.limit, ascending=query.oldest_first) for scan in scans.items()]
+    sources = [
+        merged_scans.keys(db, *scan, start, query.limit, ascending=query.oldest_first)
+        for scan in scans.items()
+    ]
     merged = heapq.merge(*sources, reverse=not query.oldest_first)
     while numbers := [number for _, number in islice(merged, size)]:
         jobs = {job.number: job for job in load_candidates(cache, db, numbers)}
@@ -151,14 +183,22 @@ def _merge(
 
 
 def _first_number(query: ListJobs) -> int:
-    return query.after if query.after is not None else 0 if query.oldest_first else schema.MAX_JOB_NUMBER
+    return (
+        query.after
+        if query.after is not None
+        else 0
+        if query.oldest_first
+        else schema.MAX_JOB_NUMBER
+    )
 
 
 def _finish_order(job: Candidate) -> tuple[int, int]:
     return job.finished_at_ms, job.number
 
 
-def _merge_states(cache: Cache, db: Database, scopes: list[tuple[int, int]], query: ListJobs) -> Iterator[Candidate]:
+def _merge_states(
+    cache: Cache, db: Database, scopes: list[tuple[int, int]], query: ListJobs
+) -> Iterator[Candidate]:
     name = "oldest_jobs_in_state" if query.oldest_first else "newest_jobs_in_state"
     scans = [_pages(cache, db, name, scope, query) for scope in scopes]
     yield from heapq.merge(*scans, key=_number, reverse=not query.oldest_first)
@@ -172,13 +212,18 @@ def _stored_states(reported: list[State], queue: Queue) -> list[int]:
     if not reported:
         return [int(state) for state in State]
     stored = set(reported)
-    # A delayed job that is due is reported as waiting, and a waiting job in an ordering delay as delayed.
-    if State.WAITING in reported or (State.DELAYED in reported and queue.controls.settings.ordering_delay_ms):
+    # A delayed job that is due is reported as waiting, and a waiting job in an ordering delay as
+    # delayed.
+    if State.WAITING in reported or (
+        State.DELAYED in reported and queue.controls.settings.ordering_delay_ms
+    ):
         stored |= {State.WAITING, State.DELAYED}
     return sorted(map(int, stored))
 
 
-def _pages(cache: Cache, db: Database, name: str, scope: tuple[int, ...], query: ListJobs) -> Iterator[Candidate]:
+def _pages(
+    cache: Cache, db: Database, name: str, scope: tuple[int, ...], query: ListJobs
+) -> Iterator[Candidate]:
     after = _first_number(query)
     # Start with just enough rows for an unfiltered page.
     page = min(query.limit + 1, ROWS)
@@ -193,7 +238,11 @@ def _pages(cache: Cache, db: Database, name: str, scope: tuple[int, ...], query:
 
 def load_candidates(cache: Cache, db: Database, numbers: list[int]) -> list[Candidate]:
     """Load the fields that filters need for the given jobs."""
-    return [_to_candidate(cache, row) for row in db.run_each("get_candidates", numbers)] if numbers else []
+    return (
+        [_to_candidate(cache, row) for row in db.run_each("get_candidates", numbers)]
+        if numbers
+        else []
+    )
 
 
 def _to_candidate(cache: Cache, row: Row) -> Candidate:
@@ -201,7 +250,8 @@ def _to_candidate(cache: Cache, row: Row) -> Candidate:
         number, created, queue_id, name, state, run_at, finished, reason, key, labels, scheduler, flow_id,
         flow_created_ms, group_id, starts, worker_id, error, started_at, priority, custom_id,
     ) = row  # fmt: skip
-    # A bulk action can see, but never selects, a job whose queue was created by the open transaction.
+    # A bulk action can see, but never selects, a job whose queue was created by the open
+    # transaction.
     queue = cache.queue_names.get(queue_id, "")
     flow = None if flow_id is None else JobRef(flow_id, flow_created_ms)
     if state == State.FAILED and not error:

@@ -20,7 +20,13 @@ _READ_AHEAD_KEYS: Final = 8
 
 
 def keys(
-    db: Database, statement: str, scopes: Sequence[Scope], start: Key, limit: int, *, ascending: bool
+    db: Database,
+    statement: str,
+    scopes: Sequence[Scope],
+    start: Key,
+    limit: int,
+    *,
+    ascending: bool,
 ) -> Iterator[Key]:
     """Yield the keys after `start` in order. `limit` is the number that the caller expects to need."""
     sign, loaded, unfinished = 1 if ascending else -1, list[Key](), list[tuple[Key, Scope]]()

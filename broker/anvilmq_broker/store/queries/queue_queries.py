@@ -12,7 +12,13 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.jobs import Wait
-from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueControls, QueuePage, QueueRecord
+from anvilmq_broker.domain.messages.queues import (
+    GetQueue,
+    ListQueues,
+    QueueControls,
+    QueuePage,
+    QueueRecord,
+)
 from anvilmq_broker.domain.queues import queue_scope, throttling
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import ready_queue
@@ -39,7 +45,9 @@ def get_queue(cache: Cache, db: Database, query: GetQueue, now_ms: int) -> Queue
     records = _records(cache, db, [query.queue], now_ms)
     _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
     if query.count_prioritized:
-        (prioritized,) = db.run("count_prioritized_jobs", queue.id, now_ms, _MAX_COUNTED_PRIORITIZED)[0]
+        (prioritized,) = db.run(
+            "count_prioritized_jobs", queue.id, now_ms, _MAX_COUNTED_PRIORITIZED
+        )[0]
         records = [replace(records[0], prioritized=prioritized)]
     return QueuePage(_with_retrying(cache, db, records) if query.count_due_as_waiting else records)
 
@@ -65,7 +73,9 @@ def list_queues(cache: Cache, db: Database, query: ListQueues, now_ms: int) -> Q
 def explain_wait(cache: Cache, name: str, wait: Wait, now_ms: int) -> Wait:
     """Take the queue's pause and limits into account in a job's wait reason."""
     queue = cache.queues[name]
-    return throttling.explain(wait, queue.controls, cache.jobs_in(count_key(queue.id, State.ACTIVE)), now_ms)
+    return throttling.explain(
+        wait, queue.controls, cache.jobs_in(count_key(queue.id, State.ACTIVE)), now_ms
+    )
 
 
 def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[QueueRecord]:
@@ -86,14 +96,20 @@ def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[
     ]
 
 
-def _adjust_counts(cache: Cache, db: Database, records: list[QueueRecord], now_ms: int, *, count_due: bool) -> None:
+def _adjust_counts(
+    cache: Cache, db: Database, records: list[QueueRecord], now_ms: int, *, count_due: bool
+) -> None:
     """Count jobs in an ordering delay as delayed, and optionally due jobs as waiting. This changes the records."""
     ordered = [record for record in records if record.controls.settings.ordering_delay_ms]
     for statement, checked, stored, reported in (
         ("count_due_delayed_jobs", records if count_due else [], State.DELAYED, State.WAITING),
         ("count_jobs_in_ordering_delay", ordered, State.WAITING, State.DELAYED),
     ):
-        if counts := {cache.queues[record.name].id: record.counts for record in checked if record.counts[stored]}:
+        if counts := {
+            cache.queues[record.name].id: record.counts
+            for record in checked
+            if record.counts[stored]
+        }:
             limit = _limit_per_queue([by_state[stored] for by_state in counts.values()])
             for queue_id, jobs in db.run_each(statement, list(counts), limit, now_ms):
                 counts[queue_id][stored] -= jobs

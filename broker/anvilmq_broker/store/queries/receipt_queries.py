@@ -5,7 +5,13 @@ from __future__ import annotations
 from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.receipts import GetReceipt, ListReceipts, ReceiptFound, ReceiptPage, ReceiptRecord
+from anvilmq_broker.domain.messages.receipts import (
+    GetReceipt,
+    ListReceipts,
+    ReceiptFound,
+    ReceiptPage,
+    ReceiptRecord,
+)
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database, Row
@@ -15,10 +21,14 @@ from anvilmq_broker.store.rows import job_rows
 _PAGE = 200
 
 
-def get_receipt(cache: Cache, db: Database, query: GetReceipt, now_ms: int) -> ReceiptFound | Rejection:
+def get_receipt(
+    cache: Cache, db: Database, query: GetReceipt, now_ms: int
+) -> ReceiptFound | Rejection:
     queue = cache.queues.get(query.queue)
     rows = db.run("get_receipt", queue.id, query.name, query.key) if queue else []
-    if not rows or not job_rows.to_receipt(rows[0], query.queue, query.name, query.key).live(now_ms):
+    if not rows or not job_rows.to_receipt(rows[0], query.queue, query.name, query.key).live(
+        now_ms
+    ):
         return rejections.receipt_not_found(query.queue, query.name, query.key)
     return ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *rows[0])))
 
@@ -30,7 +40,8 @@ def list_receipts(cache: Cache, db: Database, query: ListReceipts, now_ms: int) 
     page: list[ReceiptRecord] = []
     after = query.after or (query.name, "")
     scanned = 0
-    # Without a job name, the index cannot filter by key prefix, so some fetched rows will be skipped.
+    # Without a job name, the index cannot filter by key prefix, so some fetched rows will be
+    # skipped.
     fetch_size = _PAGE if query.key_prefix and not query.name else min(query.limit, _PAGE)
     while scanned < filters.MAX_SCANNED_ROWS:
         rows = _receipt_rows(db, queue.id, query, after, now_ms, fetch_size)
@@ -47,13 +58,27 @@ def list_receipts(cache: Cache, db: Database, query: ListReceipts, now_ms: int) 
 
 
 def _receipt_rows(
-    db: Database, queue_id: int, query: ListReceipts, after: tuple[str, str], now_ms: int, fetch_size: int
+    db: Database,
+    queue_id: int,
+    query: ListReceipts,
+    after: tuple[str, str],
+    now_ms: int,
+    fetch_size: int,
 ) -> list[Row]:
     if not query.name:
         return db.run("list_receipts", queue_id, *after, now_ms, fetch_size)
     _, after_key = after
     below = query.key_prefix + schema.MAX_TEXT
-    return db.run("list_receipts_of_name", queue_id, query.name, after_key, query.key_prefix, below, now_ms, fetch_size)
+    return db.run(
+        "list_receipts_of_name",
+        queue_id,
+        query.name,
+        after_key,
+        query.key_prefix,
+        below,
+        now_ms,
+        fetch_size,
+    )
 
 
 def _receipt(cache: Cache, db: Database, queue: str, row: Row) -> ReceiptRecord:

@@ -26,7 +26,11 @@ def find_job(cache: Cache, db: Database, ref: JobRef) -> Job | None:
 
 
 def _as_reported(cache: Cache, job: Job) -> Job:
-    return view.with_ordering_delay(job, cache.queues[job.queue].controls.settings) if job.group_id else job
+    return (
+        view.with_ordering_delay(job, cache.queues[job.queue].controls.settings)
+        if job.group_id
+        else job
+    )
 
 
 def bodies_of(db: Database, numbers: list[int]) -> dict[int, view.Body]:
@@ -36,7 +40,10 @@ def bodies_of(db: Database, numbers: list[int]) -> dict[int, view.Body]:
 
 def chains_of(db: Database, numbers: list[int]) -> dict[int, dead_letters.Chain]:
     """Return the failures that led to each of these jobs that is a follow-up job."""
-    return {number: dead_letters.decode(stored) for number, stored in db.run_each("get_failed_jobs", numbers)}
+    return {
+        number: dead_letters.decode(stored)
+        for number, stored in db.run_each("get_failed_jobs", numbers)
+    }
 
 
 def _to_body(row: Row) -> view.Body:
@@ -88,6 +95,9 @@ def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int)
 def load_jobs(cache: Cache, db: Database, numbers: list[int]) -> list[tuple[Job, Any, Node | None]]:
     """Return each job with its packed labels and its position in a flow."""
     rows = db.run_each("get_labelled_jobs", numbers) if numbers else []
-    jobs = [(_as_reported(cache, job_rows.to_job(row[:-1], cache.queue_names.__getitem__)), row[-1]) for row in rows]
+    jobs = [
+        (_as_reported(cache, job_rows.to_job(row[:-1], cache.queue_names.__getitem__)), row[-1])
+        for row in rows
+    ]
     nodes = nodes_of(db, [job for job, _ in jobs])
     return [(job, labels, nodes.get(job.number)) for job, labels in jobs]

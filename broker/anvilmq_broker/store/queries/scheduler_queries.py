@@ -14,7 +14,13 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import view
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import JobRecord
-from anvilmq_broker.domain.messages.owners import DefinitionPage, DefinitionRecord, LastRun, ListDefinitions, Owner
+from anvilmq_broker.domain.messages.owners import (
+    DefinitionPage,
+    DefinitionRecord,
+    LastRun,
+    ListDefinitions,
+    Owner,
+)
 from anvilmq_broker.domain.messages.schedulers import (
     GetScheduler,
     ListSchedulers,
@@ -42,42 +48,61 @@ Cursor = tuple[str, str, str, int, str]
 """The owner's kind, namespace and name, followed by the definition's type and name."""
 
 
-def get_scheduler(cache: Cache, db: Database, query: GetScheduler, now_ms: int) -> SchedulerFound | Rejection:
+def get_scheduler(
+    cache: Cache, db: Database, query: GetScheduler, now_ms: int
+) -> SchedulerFound | Rejection:
     if (rejection := definition_scopes.check_scheduler(db, query.name, query.allowed)) is not None:
         return rejection
     stored = scheduler_rows.find(db, query.name)
     if stored is None:
         return rejections.scheduler_not_found(query.name)
-    runs = _recent_runs(cache, db, stored.number, stored.definition.last_run) if query.include_recent_runs else []
+    runs = (
+        _recent_runs(cache, db, stored.number, stored.definition.last_run)
+        if query.include_recent_runs
+        else []
+    )
     visible = [run for run in runs if queue_scope.allowed(run.queue, query.allowed)]
     return SchedulerFound(record(db, stored.definition, now_ms), visible)
 
 
-def _recent_runs(cache: Cache, db: Database, scheduler_id: int, last_run: JobRef | None) -> list[JobRecord]:
+def _recent_runs(
+    cache: Cache, db: Database, scheduler_id: int, last_run: JobRef | None
+) -> list[JobRecord]:
     numbers = {last_run.number} if last_run else set()
     for statement in ("recent_ticks", "recent_triggers"):
-        numbers.update(number for (number,) in db.run(statement, scheduler_id, _RECENT_RUNS) if number)
+        numbers.update(
+            number for (number,) in db.run(statement, scheduler_id, _RECENT_RUNS) if number
+        )
     return records.summaries(cache, db, sorted(numbers, reverse=True)[:_RECENT_RUNS])
 
 
 def record(db: Database, definition: Scheduler, now_ms: int) -> SchedulerRecord:
     """Return a scheduler together with the state and results of its runs."""
-    return _with_health(db, [definitions.record(definition, last_state(db, definition, now_ms))], now_ms)[0]
+    return _with_health(
+        db, [definitions.record(definition, last_state(db, definition, now_ms))], now_ms
+    )[0]
 
 
 def _with_health(db: Database, records: list[Record], now_ms: int) -> list[Record]:
     names = [
-        item.name if isinstance(item, SchedulerRecord) or item.type == DefinitionType.SCHEDULER else ""
+        item.name
+        if isinstance(item, SchedulerRecord) or item.type == DefinitionType.SCHEDULER
+        else ""
         for item in records
     ]
     health = scheduler_results.load(db, names, now_ms)
-    return [replace(item, health=health.get(name, item.health)) for name, item in zip(names, records, strict=True)]
+    return [
+        replace(item, health=health.get(name, item.health))
+        for name, item in zip(names, records, strict=True)
+    ]
 
 
 def last_state(db: Database, definition: Scheduler, now_ms: int) -> int:
     """Return the reported state of the scheduler's last run, or 0 if that run does not exist."""
     rows = (
-        db.run("job_state", definition.last_run.number, definition.last_run.created_ms) if definition.last_run else []
+        db.run("job_state", definition.last_run.number, definition.last_run.created_ms)
+        if definition.last_run
+        else []
     )
     if not rows:
         return 0
@@ -100,7 +125,9 @@ def list_schedulers(db: Database, query: ListSchedulers, now_ms: int) -> Schedul
             size += definitions.listed_size(stored.definition.spec)
             if page and (len(page) == query.limit or size > PAGE_BYTES):
                 return SchedulerPage(_with_health(db, page, now_ms), last)
-            page.append(definitions.record(stored.definition, last_state(db, stored.definition, now_ms)))
+            page.append(
+                definitions.record(stored.definition, last_state(db, stored.definition, now_ms))
+            )
         last = name
     return SchedulerPage(_with_health(db, page, now_ms))
 
@@ -108,14 +135,20 @@ def list_schedulers(db: Database, query: ListSchedulers, now_ms: int) -> Schedul
 def _list_ticks(db: Database, query: ListSchedulers, now_ms: int) -> SchedulerPage:
     rows = db.run("list_scheduler_ticks", query.after, _ROWS)
     ticks = [
-        (name, tick_ms or 0, bool(state) and view.effective_state(State(state), run_at, now_ms) == State.WAITING)
+        (
+            name,
+            tick_ms or 0,
+            bool(state) and view.effective_state(State(state), run_at, now_ms) == State.WAITING,
+        )
         for name, queue, template_name, tick_ms, state, run_at in rows
         if filters.definition_matches(query, name, queue or "", template_name or "")
     ]
     return SchedulerPage([], rows[-1][0] if len(rows) == _ROWS else "", ticks)
 
 
-def list_definitions(cache: Cache, db: Database, query: ListDefinitions, now_ms: int) -> DefinitionPage:
+def list_definitions(
+    cache: Cache, db: Database, query: ListDefinitions, now_ms: int
+) -> DefinitionPage:
     """Return a page of the schedulers, templates and queues that have an owner, ordered by owner."""
     page: list[DefinitionRecord] = []
     last: Cursor = ("", "", "", 0, "")
@@ -137,14 +170,21 @@ def list_definitions(cache: Cache, db: Database, query: ListDefinitions, now_ms:
     return DefinitionPage(_with_health(db, page, now_ms))
 
 
-def _owned(db: Database, query: ListDefinitions, name: str, type_: int) -> Iterator[tuple[Cursor, Row]]:
+def _owned(
+    db: Database, query: ListDefinitions, name: str, type_: int
+) -> Iterator[tuple[Cursor, Row]]:
     """Yield the owned definitions of one type, from the cursor to the end of the requested kind and namespace."""
     cursor = _start_cursor(query, type_)
     while rows := db.run(name, *cursor, _ROWS):
         for kind, namespace, owner_name, definition, owner, *details in rows:
-            if query.kind and (kind != query.kind or (query.namespace and namespace > query.namespace)):
+            if query.kind and (
+                kind != query.kind or (query.namespace and namespace > query.namespace)
+            ):
                 return
-            yield (kind, namespace, owner_name, type_, definition), (scheduler_rows.decode_owner(owner), *details)
+            yield (
+                (kind, namespace, owner_name, type_, definition),
+                (scheduler_rows.decode_owner(owner), *details),
+            )
         if len(rows) < _ROWS:
             return
         cursor = (kind, namespace, owner_name, definition)
@@ -156,7 +196,11 @@ def _owned_queues(cache: Cache, query: ListDefinitions) -> list[tuple[Cursor, Ro
         for name, queue in cache.queues.items()
         if (owner := queue.controls.owner) and filters.owner_matches(query, owner)
     }
-    return [(cursor, (owners[cursor],)) for cursor in sorted(owners) if query.after is None or cursor > query.after]
+    return [
+        (cursor, (owners[cursor],))
+        for cursor in sorted(owners)
+        if query.after is None or cursor > query.after
+    ]
 
 
 def _start_cursor(query: ListDefinitions, type_: int) -> tuple[str, str, str, str]:
@@ -165,7 +209,8 @@ def _start_cursor(query: ListDefinitions, type_: int) -> tuple[str, str, str, st
         return first
     kind, namespace, owner, after_type, name = query.after
     if after_type != type_:
-        # The cursor is on another type, so either skip or include all of this owner's definitions of this type.
+        # The cursor is on another type, so either skip or include all of this owner's definitions
+        # of this type.
         name = schema.MAX_TEXT if after_type > type_ else ""
     return max(first, (kind, namespace, owner, name))
 
@@ -174,7 +219,10 @@ def _owned_record(cursor: Cursor, row: Sequence[Any], owner: Owner) -> Definitio
     *_, type_, name = cursor
     if type_ != DefinitionType.SCHEDULER:
         return DefinitionRecord(
-            DefinitionType(type_), name, owner, last_template_run=LastRun(*row) if any(row) else None
+            DefinitionType(type_),
+            name,
+            owner,
+            last_template_run=LastRun(*row) if any(row) else None,
         )
     next_tick, last_tick, run, run_created_ms, reason, message, is_flow = row
     return DefinitionRecord(

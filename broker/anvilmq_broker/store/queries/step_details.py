@@ -18,7 +18,9 @@ from anvilmq_broker.store.rows import approval_rows
 def add_to(db: Database, tree: FlowTree, now_ms: int) -> FlowTree:
     """Return the tree with its details. The counts include the items that the tree omits."""
     kinds = {node.job.number: node.step.kind for node in walk(tree) if node.step}
-    decisions = approval_rows.decisions(db, [number for number, kind in kinds.items() if kind is StepKind.SIGNAL])
+    decisions = approval_rows.decisions(
+        db, [number for number, kind in kinds.items() if kind is StepKind.SIGNAL]
+    )
     counts = defaultdict[int, Counter[int]](Counter)
     if loops := [number for number, kind in kinds.items() if kind is StepKind.FOR_EACH]:
         for loop, state, run_at in db.run_each("item_states", loops):
@@ -26,7 +28,12 @@ def add_to(db: Database, tree: FlowTree, now_ms: int) -> FlowTree:
 
     def describe(node: FlowTree) -> FlowTree:
         number, children = node.job.number, [describe(child) for child in node.children]
-        return replace(node, children=children, decision=decisions.get(number), item_counts=dict(counts[number]))
+        return replace(
+            node,
+            children=children,
+            decision=decisions.get(number),
+            item_counts=dict(counts[number]),
+        )
 
     return describe(tree) if decisions or counts else tree
 

@@ -25,7 +25,9 @@ def count_rows(cache: Cache, db: Database, query: GetStorageInfo) -> StorageInfo
     return msgspec.structs.replace(
         info,
         job_count=sum(cache.job_counts().values()),
-        receipt_count=RECEIPTS_PER_QUERY if following else db.scalar("count_receipts_from", *query.first_receipt),
+        receipt_count=RECEIPTS_PER_QUERY
+        if following
+        else db.scalar("count_receipts_from", *query.first_receipt),
         event_count=0 if oldest_event is None else db.scalar("highest_event") - oldest_event,
         next_receipt=following[0] if following else None,
     )

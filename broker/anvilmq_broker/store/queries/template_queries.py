@@ -18,7 +18,12 @@ from anvilmq_broker.domain.messages.templates import (
 )
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import name_scans
-from anvilmq_broker.store.rows import definition_scopes, template_results, template_rows, template_uses
+from anvilmq_broker.store.rows import (
+    definition_scopes,
+    template_results,
+    template_rows,
+    template_uses,
+)
 
 _ROWS: Final = 100
 MAX_SCANNED_BYTES: Final = 32 << 20
@@ -35,7 +40,9 @@ def get_template(db: Database, query: GetTemplate) -> TemplateFound | Rejection:
     stored = template_rows.find(db, query.name)
     if stored is None:
         return rejections.template_not_found(query.name)
-    record = replace(template_uses.describe(db, stored), last_run=template_results.load(db, query.name))
+    record = replace(
+        template_uses.describe(db, stored), last_run=template_results.load(db, query.name)
+    )
     queues = {queue for used in template_rows.with_nested(db, stored) for queue in used.spec.queues}
     return TemplateFound(record, sorted(queues))
 

@@ -22,7 +22,11 @@ def is_approval(info: bytes) -> bool:
 
 def decisions(db: Database, numbers: Sequence[int]) -> dict[int, Decision]:
     """Return the decision of each of these steps that has one."""
-    return {number: _decode(blob) for number, blob in db.run_each("get_decisions", numbers)} if numbers else {}
+    return (
+        {number: _decode(blob) for number, blob in db.run_each("get_decisions", numbers)}
+        if numbers
+        else {}
+    )
 
 
 def put_decision(db: Database, number: int, decision: Decision) -> None:

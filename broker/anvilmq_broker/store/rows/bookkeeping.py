@@ -1,8 +1,8 @@
 """Saves the counters, job counts and producer responses that almost every commit changes.
 
-Writing them to their own tables would cost a small commit three statements and four pages. A commit therefore stores them
-in the row that it appends to `events`, and every so often one commit *folds* them into their tables. The rows from
-`engine.next_event` onward have yet to be folded.
+Writing them to their own tables would cost a small commit three statements and four pages. A commit
+therefore stores them in the row that it appends to `events`, and every so often one commit *folds*
+them into their tables. The rows from `engine.next_event` onward have yet to be folded.
 """
 
 from __future__ import annotations
@@ -80,5 +80,8 @@ def fold(db: Database, entry: Entry) -> None:
 
 def put_producers(db: Database, responses: dict[str, Response]) -> None:
     if responses:
-        rows = [(name, response.seq, response.answer, response.used_at_ms) for name, response in responses.items()]
+        rows = [
+            (name, response.seq, response.answer, response.used_at_ms)
+            for name, response in responses.items()
+        ]
         db.run_rows("put_producers", rows)

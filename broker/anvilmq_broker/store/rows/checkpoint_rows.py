@@ -21,10 +21,16 @@ _NO_DETAILS: Final = Details()
 _decode_details: Final = msgspec.msgpack.Decoder(Details).decode
 
 
-def load(db: Database, numbers: Sequence[int], *, steps: bool = True) -> defaultdict[int, list[Checkpoint]]:
+def load(
+    db: Database, numbers: Sequence[int], *, steps: bool = True
+) -> defaultdict[int, list[Checkpoint]]:
     """Return each job's checkpoints and signals, oldest first. Step results are omitted unless `steps` is true."""
     by_job = defaultdict[int, list[Checkpoint]](list)
-    rows = db.run_each("get_checkpoints", numbers, int(Kind.STEP if steps else Kind.SLEEP)) if numbers else []
+    rows = (
+        db.run_each("get_checkpoints", numbers, int(Kind.STEP if steps else Kind.SLEEP))
+        if numbers
+        else []
+    )
     for number, *columns in sorted(rows, key=itemgetter(1, 2, 3)):
         by_job[number].append(_to_checkpoint(columns))
     return by_job
@@ -34,12 +40,18 @@ def patched_jobs(db: Database, numbers: Sequence[int]) -> set[int]:
     """Return those of the jobs that have a patch which every run must reach."""
     rows = db.run_each("get_checkpoints", numbers, int(Kind.PATCH)) if numbers else []
     patches = ((number, _to_checkpoint(columns)) for number, *columns in rows)
-    return {number for number, patch in patches if patch.value == b"true" and not patch.details.abandoned}
+    return {
+        number
+        for number, patch in patches
+        if patch.value == b"true" and not patch.details.abandoned
+    }
 
 
 def find(db: Database, keys: Iterable[Key]) -> dict[Key, Checkpoint]:
     """Return those of the checkpoints that exist."""
-    rows = db.run_rows("find_checkpoints", [(number, int(kind), name) for number, kind, name in keys])
+    rows = db.run_rows(
+        "find_checkpoints", [(number, int(kind), name) for number, kind, name in keys]
+    )
     stored = ((number, _to_checkpoint(columns)) for number, *columns in rows)
     return {(number, checkpoint.kind, checkpoint.name): checkpoint for number, checkpoint in stored}
 
@@ -57,7 +69,21 @@ def remove(db: Database, number: int, checkpoints: Iterable[Checkpoint]) -> None
 
 
 def _to_checkpoint(columns: Sequence[Any]) -> Checkpoint:
-    at_ms, position, kind, name, status, due_at, value, content_type, signal, packed, child, created_ms, ended = columns
+    (
+        at_ms,
+        position,
+        kind,
+        name,
+        status,
+        due_at,
+        value,
+        content_type,
+        signal,
+        packed,
+        child,
+        created_ms,
+        ended,
+    ) = columns
     details = _decode_details(packed) if packed else _NO_DETAILS
     if kind == Kind.CALL and status != Status.FAILED:
         # A call follows its child, unless the handler has seen it fail.

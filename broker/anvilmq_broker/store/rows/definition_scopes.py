@@ -1,7 +1,7 @@
 """Authorizes access to schedulers and templates (rule 6.9).
 
-The queues of a definition can change, so they are checked in the same transaction as the command. `allowed` holds the
-caller's queue patterns, or None if the caller is authorized for every queue.
+The queues of a definition can change, so they are checked in the same transaction as the command.
+`allowed` holds the caller's queue patterns, or None if the caller is authorized for every queue.
 """
 
 from __future__ import annotations
@@ -24,11 +24,15 @@ _EVERY_QUEUE: Final = "*"
 """A placeholder for queue names that are unknown. Only a token that is authorized for every queue matches it."""
 
 
-def check_definition(db: Database, kind: int, name: str, allowed: list[str] | None) -> Rejection | None:
+def check_definition(
+    db: Database, kind: int, name: str, allowed: list[str] | None
+) -> Rejection | None:
     """Return a rejection if the caller may not access the scheduler, template or queue with this name."""
     if kind == DefinitionType.QUEUE:
         return queue_scope.check_queues([name], allowed)
-    return (check_template if kind == DefinitionType.TEMPLATE else check_scheduler)(db, name, allowed)
+    return (check_template if kind == DefinitionType.TEMPLATE else check_scheduler)(
+        db, name, allowed
+    )
 
 
 def check_scheduler(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
@@ -39,29 +43,40 @@ def check_scheduler(db: Database, name: str, allowed: list[str] | None) -> Rejec
     if queue:
         return queue_scope.check_queues([queue], allowed)
     # A nested template may have changed since the queues were recorded.
-    current = [name for name in _template_queues(db, template or "") if queue_scope.allowed(name, author.split())]
+    current = [
+        name
+        for name in _template_queues(db, template or "")
+        if queue_scope.allowed(name, author.split())
+    ]
     return queue_scope.check_queues([*recorded.split(), *current] or [_EVERY_QUEUE], allowed)
 
 
 def check_template(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
     """Return a rejection if the template exists and uses an unauthorized queue."""
-    return None if allowed is None else queue_scope.check_queues(_template_queues(db, name), allowed)
+    return (
+        None if allowed is None else queue_scope.check_queues(_template_queues(db, name), allowed)
+    )
 
 
 def check_template_users(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
     """Reject a change to a template if anything that refers to its name uses a queue that the caller cannot access.
 
-    Only those schedulers, templates and flows show whose template it was, once it or a template inside it has been deleted.
+    Only those schedulers, templates and flows show whose template it was, once it or a template
+    inside it has been deleted.
     """
     if allowed is None:
         return None
     stored = template_rows.find(db, name)
     inner = template_rows.with_nested(db, stored) if stored else []
-    is_whole = stored and {nested for one in inner for nested in one.spec.nested} <= {one.name for one in inner}
+    is_whole = stored and {nested for one in inner for nested in one.spec.nested} <= {
+        one.name for one in inner
+    }
     outer = [] if is_whole else template_rows.nesting(db, name)
     queues = {queue for one in outer for queue in one.spec.queues}
     if stored is None:
-        queues.update(queue for (queue,) in db.run("queues_of_template_runs", name, _MAX_CHECKED_RUNS))
+        queues.update(
+            queue for (queue,) in db.run("queues_of_template_runs", name, _MAX_CHECKED_RUNS)
+        )
     for user in (name, *(one.name for one in outer)):
         for _, recorded in db.run("scopes_of_template_users", user):
             queues.update(recorded.split() or [_EVERY_QUEUE])
@@ -75,7 +90,9 @@ class RunInputs:
         self._db = db
         self._schedulers = [scheduler.name for scheduler in schedulers]
         self._scopes: dict[str, str] = {}
-        names = sorted({scheduler.spec.flow.template for scheduler in schedulers if scheduler.spec.flow})
+        names = sorted(
+            {scheduler.spec.flow.template for scheduler in schedulers if scheduler.spec.flow}
+        )
         rows = db.run_each("get_small_templates", names, _MAX_PREFETCHED_BYTES) if names else []
         self._templates: dict[str, Template | None] = {
             template.name: template for template in map(template_rows.to_template, rows)
@@ -88,7 +105,9 @@ class RunInputs:
 
     def author_scope(self, scheduler: str) -> list[str]:
         """Return the queue patterns of the token that last stored the scheduler."""
-        self._scopes = self._scopes or dict(self._db.run_each("get_author_scopes", self._schedulers))
+        self._scopes = self._scopes or dict(
+            self._db.run_each("get_author_scopes", self._schedulers)
+        )
         return self._scopes[scheduler].split()
 
 
@@ -103,7 +122,9 @@ def record_template(db: Database, name: str) -> None:
     """Copy a template's queue names to its schedulers, so that access can be checked after the template is deleted."""
     queues = _template_queues(db, name)
     text = " ".join(queues)
-    for patterns in sorted({scope for scope, recorded in db.run("scopes_of_template_users", name) if recorded != text}):
+    for patterns in sorted(
+        {scope for scope, recorded in db.run("scopes_of_template_users", name) if recorded != text}
+    ):
         if queue_scope.check_queues(queues, patterns.split()) is None:
             db.run("set_template_queues", name, patterns, text)
 

@@ -25,7 +25,9 @@ _decode_items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 decode_info: Final = msgspec.msgpack.Decoder(StepInfo).decode
 
 
-def to_rows(nodes: Sequence[NewNode], first: int, flow: int, owner: int) -> tuple[list[Row], list[Row]]:
+def to_rows(
+    nodes: Sequence[NewNode], first: int, flow: int, owner: int
+) -> tuple[list[Row], list[Row]]:
     """Return the `graph_steps` and `graph_dependencies` rows of compiled nodes that are numbered from `first`.
 
     `owner` is the node whose steps the top-level nodes are, or 0 if they are not steps.
@@ -37,11 +39,24 @@ def to_rows(nodes: Sequence[NewNode], first: int, flow: int, owner: int) -> tupl
             continue
         # A payload without references is stored with the job, and is never needed again.
         is_final = step.kind is StepKind.JOB and not references.in_payload(node.job)
-        info, definition = encode(replace(node, job=replace(node.job, data=b"")) if is_final else node)
+        info, definition = encode(
+            replace(node, job=replace(node.job, data=b"")) if is_final else node
+        )
         weight = 1 + len(definition) // BYTES_PER_UNIT + len(step.depends_on) // ROWS_PER_UNIT
         graph_id = first + node.parent if node.parent >= 0 else owner
         position = (graph_id, node.key) if graph_id else (number, "")
-        steps.append((number, flow, *position, int(step.optional), int(step.cleanup), weight, info, definition))
+        steps.append(
+            (
+                number,
+                flow,
+                *position,
+                int(step.optional),
+                int(step.cleanup),
+                weight,
+                info,
+                definition,
+            )
+        )
         dependencies += [(number, numbers[node.parent, name]) for name in step.depends_on]
     return steps, dependencies
 
@@ -53,7 +68,10 @@ def encode(node: NewNode) -> tuple[bytes, bytes]:
 
 def definitions(db: Database, numbers: Sequence[int]) -> dict[int, NewNode]:
     """Return the compiled nodes of these steps."""
-    return {number: _decode_definition(blob) for number, blob in db.run_each("graph_definitions", numbers)}
+    return {
+        number: _decode_definition(blob)
+        for number, blob in db.run_each("graph_definitions", numbers)
+    }
 
 
 def make_failure_fatal(db: Database, number: int) -> None:
@@ -70,7 +88,10 @@ def make_failure_fatal(db: Database, number: int) -> None:
 
 def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:
     """Return the name and summary of each node of a graph in listing order, including steps that were removed."""
-    return {number: (name, decode_info(blob)) for number, name, blob, _ in sorted(db.run("graph_infos", root))}
+    return {
+        number: (name, decode_info(blob))
+        for number, name, blob, _ in sorted(db.run("graph_infos", root))
+    }
 
 
 def items(db: Database, loops: Sequence[int]) -> dict[int, list[msgspec.Raw]]:
@@ -82,6 +103,10 @@ def items(db: Database, loops: Sequence[int]) -> dict[int, list[msgspec.Raw]]:
 def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
     """Group the rows of an `*_outcomes` statement by the node that they were loaded for, in listing order."""
     grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
-    for owner, number, name, optional, state, reason, result_bytes, cleanup, *_ in sorted(rows, key=lambda row: row[1]):
-        grouped[owner].append(Outcome(number, name, bool(optional), state, reason, result_bytes, bool(cleanup)))
+    for owner, number, name, optional, state, reason, result_bytes, cleanup, *_ in sorted(
+        rows, key=lambda row: row[1]
+    ):
+        grouped[owner].append(
+            Outcome(number, name, bool(optional), state, reason, result_bytes, bool(cleanup))
+        )
     return grouped

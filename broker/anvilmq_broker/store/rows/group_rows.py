@@ -13,7 +13,9 @@ _FIRST_STORED: Final = 8
 """Index of the first column of `get_groups` that comes from the `groups` table."""
 
 
-def load(db: Database, queue_id: int, settings: QueueSettings, group_ids: Sequence[str]) -> list[Group]:
+def load(
+    db: Database, queue_id: int, settings: QueueSettings, group_ids: Sequence[str]
+) -> list[Group]:
     """Load groups with one statement. A group that has no row gets default values."""
     return [
         Group(settings, *(row[:_FIRST_STORED] if row[_FIRST_STORED] is None else row))

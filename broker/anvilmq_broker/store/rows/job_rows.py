@@ -38,19 +38,33 @@ _FIELD_INFO: Final = {field.name: field for field in msgspec.structs.fields(Job)
 _JOB_FIELDS: Final = [column.field for column in job_columns.OF_JOB]
 _get_fields: Final = attrgetter(*_JOB_FIELDS)
 _UNSET: Final = [
-    (column.name, column.default if _FIELD_INFO[column.field].required else _FIELD_INFO[column.field].default)
+    (
+        column.name,
+        column.default if _FIELD_INFO[column.field].required else _FIELD_INFO[column.field].default,
+    )
     for column in job_columns.OF_JOB
 ]
 """Each column with the value of its field that need not be inserted."""
-_get_retention: Final = attrgetter("retain_completed_ms", "retain_failed_ms", "keep_completed", "keep_failed")
+_get_retention: Final = attrgetter(
+    "retain_completed_ms", "retain_failed_ms", "keep_completed", "keep_failed"
+)
 _NO_RETENTION: Final = _get_retention(policies.DEFAULT)
 _POLICY_SPAN: Final = _span(job_columns.OF_POLICY)
 _PARTS: Final = [
-    (field, get_args(_FIELD_INFO[field].type)[0], [column.name for column in columns], _span(columns))
+    (
+        field,
+        get_args(_FIELD_INFO[field].type)[0],
+        [column.name for column in columns],
+        _span(columns),
+    )
     for field, columns in job_columns.OF_PARTS.items()
 ]
 _JSON_PARTS: Final = [
-    (column.field, msgspec.json.Decoder(_FIELD_INFO[column.field].type).decode, _span([column]).start)
+    (
+        column.field,
+        msgspec.json.Decoder(_FIELD_INFO[column.field].type).decode,
+        _span([column]).start,
+    )
     for column in job_columns.AS_JSON
 ]
 
@@ -82,10 +96,17 @@ def job_flags(job: Job) -> int:
     if job.durable or job.called or job.on_hold:
         bits |= schema.ON_HOLD if job.on_hold else 0
         bits |= (schema.DURABLE if job.durable else 0) | (schema.CALLED if job.called else 0)
-        bits |= (schema.COMPENSATES if job.compensates else 0) | (schema.COMPENSATING if job.compensating else 0)
+        bits |= (schema.COMPENSATES if job.compensates else 0) | (
+            schema.COMPENSATING if job.compensating else 0
+        )
     if job.flow is None:
         return bits
-    return bits | schema.NODE | job.graph_flags << schema.GRAPH_SHIFT | (schema.TIMED_OUT if job.timed_out else 0)
+    return (
+        bits
+        | schema.NODE
+        | job.graph_flags << schema.GRAPH_SHIFT
+        | (schema.TIMED_OUT if job.timed_out else 0)
+    )
 
 
 def pack_backoff(own: backoff.Backoff) -> bytes | None:
@@ -95,7 +116,11 @@ def pack_backoff(own: backoff.Backoff) -> bytes | None:
 
 def to_columns(job: Job, queue_id: int, flags: int) -> dict[str, Scalar]:
     """Return the columns of a new job that differ from their defaults. `flags` is the result of `job_flags`."""
-    columns = {name: value for (name, unset), value in zip(_UNSET, _get_fields(job), strict=True) if value != unset}
+    columns = {
+        name: value
+        for (name, unset), value in zip(_UNSET, _get_fields(job), strict=True)
+        if value != unset
+    }
     columns["queue_id"], columns["state"] = queue_id, int(job.state)
     if flags:
         columns["traits"] = flags
@@ -114,12 +139,18 @@ def to_columns(job: Job, queue_id: int, flags: int) -> dict[str, Scalar]:
 def _policy_columns(policy: Policy) -> dict[str, Scalar]:
     columns = {column.name: getattr(policy, column.field) for column in job_columns.OF_POLICY}
     columns["jitter_permille"] = policy.backoff.jitter_permille
-    return {name: value for name, value in columns.items() if value != job_columns.JOBS.columns[name].default}
+    return {
+        name: value
+        for name, value in columns.items()
+        if value != job_columns.JOBS.columns[name].default
+    }
 
 
 def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
     """Build a Job from a database row with the columns in JOB_COLUMNS."""
-    fields = {field: value for field, value in zip(_JOB_FIELDS, row, strict=False) if value is not None}
+    fields = {
+        field: value for field, value in zip(_JOB_FIELDS, row, strict=False) if value is not None
+    }
     for field, part_type, _, span in _PARTS:
         if row[span.start] is not None:
             fields[field] = part_type(*row[span])
@@ -127,7 +158,10 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
         if row[index] is not None:
             fields[field] = decode(row[index])
     queue_id, flags, packed_backoff, key = row[-4:]
-    fields["state"], fields["cancel_requested"] = State(fields["state"]), bool(fields["cancel_requested"])
+    fields["state"], fields["cancel_requested"] = (
+        State(fields["state"]),
+        bool(fields["cancel_requested"]),
+    )
     return Job(
         queue=queue_name(queue_id),
         policy=_to_policy(row[_POLICY_SPAN], packed_backoff, flags),
@@ -149,7 +183,9 @@ def to_job(row: Row, queue_name: Callable[[int], str]) -> Job:
 
 @lru_cache(maxsize=256)
 def _to_policy(values: Row, packed_backoff: bytes | None, flags: int) -> Policy:
-    policy = Policy(**{column.field: value for column, value in zip(job_columns.OF_POLICY, values, strict=True)})
+    policy = Policy(
+        **{column.field: value for column, value in zip(job_columns.OF_POLICY, values, strict=True)}
+    )
     usual_attempts = policy.max_attempts == policies.DEFAULT.max_attempts
     usual_timeout = policy.attempt_timeout_ms == policies.DEFAULT.attempt_timeout_ms
     return msgspec.structs.replace(
@@ -174,7 +210,12 @@ def to_nodes(rows: list[Row]) -> dict[int, Node]:
         earlier = nodes[number].parents if number in nodes else []
         parents = earlier if parent is None else [*earlier, JobRef(parent, parent_created)]
         nodes[number] = Node(
-            JobRef(flow, flow_created), key or "", parents, policy or 0, children & _COUNT, children >> 32
+            JobRef(flow, flow_created),
+            key or "",
+            parents,
+            policy or 0,
+            children & _COUNT,
+            children >> 32,
         )
     return nodes
 
@@ -206,7 +247,11 @@ def changed_row(before: Job, after: Job) -> tuple[Scalar, ...]:
         int(after.last_state) or None,
         lifecycle.prune_at_ms(after) if after.terminal else None,
         after.expires_at_ms or None,
-        *((after.caused_by.number, after.caused_by.created_ms) if after.caused_by else (None, None)),
+        *(
+            (after.caused_by.number, after.caused_by.created_ms)
+            if after.caused_by
+            else (None, None)
+        ),
         job_flags(after),
         *((after.flow.number, after.flow.created_ms) if after.flow else (None, None)),
         after.level,
@@ -240,7 +285,9 @@ def attempt_row(number: int, end: AttemptEnd) -> tuple[Scalar, ...]:
 def to_attempt(row: Sequence[Any]) -> AttemptRecord:
     """Build an AttemptRecord from a row of the `list_attempts` query, without its job ID."""
     number, start, worker_id, started_at, ended_at, outcome, *error_fields = row
-    return AttemptRecord(number, start, worker_id, started_at, ended_at, outcome, to_error(error_fields))
+    return AttemptRecord(
+        number, start, worker_id, started_at, ended_at, outcome, to_error(error_fields)
+    )
 
 
 def to_error(columns: Sequence[str | None]) -> ErrorInfo | None:
@@ -248,11 +295,22 @@ def to_error(columns: Sequence[str | None]) -> ErrorInfo | None:
     return ErrorInfo(*(text or "" for text in columns)) if any(columns) else None
 
 
-def to_receipt(row: Sequence[Any], queue: str, name: str, key: str, content_hash: str = "") -> receipt.Receipt:
+def to_receipt(
+    row: Sequence[Any], queue: str, name: str, key: str, content_hash: str = ""
+) -> receipt.Receipt:
     """Build a Receipt from a row of the `get_receipt` query."""
     singleton, number, job_created_ms, digest, created_ms, expires_at = row
     return receipt.Receipt(
-        queue, name, key, bool(singleton), number, job_created_ms, digest, created_ms, expires_at or 0, content_hash
+        queue,
+        name,
+        key,
+        bool(singleton),
+        number,
+        job_created_ms,
+        digest,
+        created_ms,
+        expires_at or 0,
+        content_hash,
     )
 
 

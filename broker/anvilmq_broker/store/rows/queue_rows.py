@@ -57,7 +57,13 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
 
 def save_rate_state(db: Database, queue_id: int, controls: QueueControls) -> None:
     """Store only the values that change when jobs start."""
-    db.run("save_queue_tokens", queue_id, controls.rate_level, controls.rate_at_ms, _pack_starts(controls))
+    db.run(
+        "save_queue_tokens",
+        queue_id,
+        controls.rate_level,
+        controls.rate_at_ms,
+        _pack_starts(controls),
+    )
 
 
 def _pack_starts(controls: QueueControls) -> bytes | None:

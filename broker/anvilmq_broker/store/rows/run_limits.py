@@ -45,7 +45,8 @@ class CurrentLimits:
     def max_holders(self, name: str, own_limit: int) -> int | None:
         """Return how many runs the named template allows at once, or None if it has no limit.
 
-        If the template has been deleted, return `own_limit`, which is the limit stored with the run.
+        If the template has been deleted, return `own_limit`, which is the limit stored with the
+        run.
         """
         if name not in self._specs:
             stored = self._db.scalar("get_template_spec", name)
@@ -66,10 +67,13 @@ class RunCounts(NamedTuple):
     oldest_waiting_job_id: str = ""
 
 
-def render(db: Database, spec: TemplateSpec, runs: Sequence[int]) -> dict[int, RunLimit | Rejection]:
+def render(
+    db: Database, spec: TemplateSpec, runs: Sequence[int]
+) -> dict[int, RunLimit | Rejection]:
     """Return the concurrency limit that each run would get from this spec, by job number. The spec must have one.
 
-    The limit's key can refer to a run's parameters and time. A run for which it cannot be rendered gets a rejection.
+    The limit's key can refer to a run's parameters and time. A run for which it cannot be rendered
+    gets a rejection.
     """
     limit = spec.concurrency
     assert limit is not None
@@ -106,7 +110,8 @@ def _zone_of(db: Database, scheduler: str) -> str:
 def count_runs(db: Database, stored: template.Template) -> RunCounts:
     """Count a template's unfinished runs that are outside its current limit, and those that are waiting for a slot.
 
-    A run is outside the limit unless it holds or awaits the slot that it would get now. Up to 1,000 runs are examined.
+    A run is outside the limit unless it holds or awaits the slot that it would get now. Up to 1,000
+    runs are examined.
     """
     runs = _unfinished_runs(db, stored.name)
     if not runs:
@@ -134,7 +139,8 @@ def _unfinished_runs(db: Database, name: str) -> list[int]:
         if root_template == name:
             runs.append(number)
         else:
-            # This graph only uses the template in a step, so its flow is searched for nested runs below.
+            # This graph only uses the template in a step, so its flow is searched for nested runs
+            # below.
             outer_flows.add(flow)
     if outer_flows:
         nested = db.run_each("nested_template_runs", sorted(outer_flows), name, _MAX_SEARCHED_JOBS)

@@ -19,12 +19,15 @@ _MAX_MESSAGE: Final = 256
 def record(db: Database, finished: list[Job]) -> None:
     """Update each scheduler's last result, last success and consecutive failures from its finished runs.
 
-    `finished` must be in the order in which the jobs finished. Jobs without a scheduler or below a root are ignored.
+    `finished` must be in the order in which the jobs finished. Jobs without a scheduler or below a
+    root are ignored.
     """
-    # By scheduler number: the last state, its message, the time of the last success, and the failures since then.
+    # By scheduler number: the last state, its message, the time of the last success, and the
+    # failures since then.
     results: dict[int, tuple[int, str, int, int]] = {}
     for job in finished:
-        # The level is 0 for a single job, 1 for the root of a flow, and higher for the jobs inside a flow.
+        # The level is 0 for a single job, 1 for the root of a flow, and higher for the jobs inside
+        # a flow.
         if job.origin is None or job.level > 1:
             continue
         is_replaced = job.finish_reason == FinishReason.REPLACED
@@ -40,14 +43,17 @@ def record(db: Database, finished: list[Job]) -> None:
             failures += 1
         results[job.origin.number] = (int(job.state), message[:_MAX_MESSAGE], success_ms, failures)
     if results:
-        db.run_rows("record_scheduler_results", [(number, *result) for number, result in results.items()])
+        db.run_rows(
+            "record_scheduler_results", [(number, *result) for number, result in results.items()]
+        )
         _count_failures(db, finished)
 
 
 def _count_failures(db: Database, finished: list[Job]) -> None:
     """Add the failed runs to their schedulers' totals, with a separate total for backfills.
 
-    A success does not reset these totals, so the operator can still report a failure after a later run has succeeded.
+    A success does not reset these totals, so the operator can still report a failure after a later
+    run has succeeded.
     """
     by_number: defaultdict[int, list[Job]] = defaultdict(list)
     backfills_by_name: defaultdict[str, list[Job]] = defaultdict(list)
@@ -81,7 +87,8 @@ def _failed_runs(count: int | None, job_id: str, failed_ms: int) -> FailedRuns |
 def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     """Return the health of the named schedulers that exist.
 
-    This has their recorded results, and the queues in which their last runs have due jobs that no worker has started.
+    This has their recorded results, and the queues in which their last runs have due jobs that no
+    worker has started.
     """
     if not names:
         return {}
@@ -89,7 +96,8 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     waiting: defaultdict[str, set[str]] = defaultdict(set)
     for name, queue in db.run_rows("last_run_waiting_queues", rows, now_ms, _MAX_NODES):
         waiting[name].add(queue)
-    # Loop items and other children of steps are created later, so the first query does not find them.
+    # Loop items and other children of steps are created later, so the first query does not find
+    # them.
     for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
         if queue is not None:
             waiting[name].add(queue)

@@ -44,7 +44,10 @@ def to_stored(row: Row) -> Stored:
     try:
         spec = _decode_spec(packed_spec)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        reason, message = "SCHEDULE_INVALID", f"the stored spec cannot be decoded ({error}): apply the scheduler again"
+        reason, message = (
+            "SCHEDULE_INVALID",
+            f"the stored spec cannot be decoded ({error}): apply the scheduler again",
+        )
     definition = Scheduler(
         uid=uid,
         name=name,
@@ -70,7 +73,10 @@ def to_stored(row: Row) -> Stored:
 
 def insert(db: Database, definition: Scheduler) -> Stored:
     """Insert a new scheduler."""
-    stored = Stored(db.scalar("insert_scheduler", definition.uid, definition.name, definition.created_ms), definition)
+    stored = Stored(
+        db.scalar("insert_scheduler", definition.uid, definition.name, definition.created_ms),
+        definition,
+    )
     _put_spec(db, stored)
     save_states(db, [stored])
     return stored
@@ -96,7 +102,11 @@ def save_states(db: Database, changed: Iterable[Stored]) -> None:
 
 def _put_spec(db: Database, stored: Stored) -> None:
     definition, owner = stored.definition, stored.definition.owner
-    owner_columns = (owner.kind, owner.namespace, owner.name, _encode(owner)) if owner else (None, None, None, None)
+    owner_columns = (
+        (owner.kind, owner.namespace, owner.name, _encode(owner))
+        if owner
+        else (None, None, None, None)
+    )
     db.run(
         "put_scheduler_spec",
         stored.number,

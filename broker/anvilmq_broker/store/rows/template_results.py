@@ -11,7 +11,9 @@ from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.protocol import Effect, TemplateRunEnded
 
 
-def record(db: Database, states: dict[int, int], now_ms: int, failed: Sequence[Job] = ()) -> list[Effect]:
+def record(
+    db: Database, states: dict[int, int], now_ms: int, failed: Sequence[Job] = ()
+) -> list[Effect]:
     """Record the runs of templates among the jobs that have just finished. `states` has their states by number."""
     rows = sorted(db.run_each("templates_of_roots", list(states))) if states else []
     for name, state in {name: states[number] for number, name, _ in rows}.items():
@@ -20,7 +22,10 @@ def record(db: Database, states: dict[int, int], now_ms: int, failed: Sequence[J
     for job in (job for job in failed if job.number in of_templates):
         flow_id = ids.encode(job.created_ms, job.number)
         db.run("count_template_failure", job.number, flow_id, int(job.finish_reason or 0), now_ms)
-    return [TemplateRunEnded(name, states[number], now_ms - created_ms) for number, name, created_ms in rows]
+    return [
+        TemplateRunEnded(name, states[number], now_ms - created_ms)
+        for number, name, created_ms in rows
+    ]
 
 
 def load(db: Database, name: str) -> LastRun | None:

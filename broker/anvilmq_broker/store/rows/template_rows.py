@@ -41,7 +41,11 @@ def nesting(db: Database, name: str) -> list[Template]:
     templates, names = dict[str, Template](), [name]
     for inner in names:
         for (candidate,) in db.run("templates_mentioning", inner.encode()):
-            if candidate not in templates and (outer := find(db, candidate)) and inner in outer.spec.nested:
+            if (
+                candidate not in templates
+                and (outer := find(db, candidate))
+                and inner in outer.spec.nested
+            ):
                 templates[candidate] = outer
                 names.append(candidate)
     return list(templates.values())
@@ -50,13 +54,24 @@ def nesting(db: Database, name: str) -> list[Template]:
 def to_template(row: Row) -> Template:
     """Convert a row of `get_template`."""
     name, hashed, owner, spec, created_ms, updated_ms = row
-    return Template(name, _decode_spec(spec), hashed, created_ms, updated_ms, decode_owner(owner) if owner else None)
+    return Template(
+        name,
+        _decode_spec(spec),
+        hashed,
+        created_ms,
+        updated_ms,
+        decode_owner(owner) if owner else None,
+    )
 
 
 def save(db: Database, template: Template) -> None:
     """Insert or update a template."""
     owner = template.owner
-    owner_columns = (owner.kind, owner.namespace, owner.name, _encode(owner)) if owner else (None, None, None, None)
+    owner_columns = (
+        (owner.kind, owner.namespace, owner.name, _encode(owner))
+        if owner
+        else (None, None, None, None)
+    )
     db.run(
         "put_template",
         template.name,

@@ -22,7 +22,10 @@ _MAX_COUNTED: Final = 1_000
 
 def begin(db: Database, graph: int, stored: template.Template) -> None:
     """Record that a graph runs a template, and pin it to the current revisions if the template asks for that."""
-    rows = [(one.name, one.revision if stored.spec.pins_runs else "") for one in template_rows.with_nested(db, stored)]
+    rows = [
+        (one.name, one.revision if stored.spec.pins_runs else "")
+        for one in template_rows.with_nested(db, stored)
+    ]
     db.run_rows("put_template_uses", rows, graph)
 
 
@@ -37,7 +40,9 @@ def begin_without_template(db: Database, graph: int, steps: Iterable[NewNode]) -
 
 def end(db: Database, graphs: Sequence[int]) -> None:
     """Release the templates of these graphs."""
-    for name, revision in sorted(set(db.run_each("delete_template_uses", graphs))) if graphs else ():
+    for name, revision in (
+        sorted(set(db.run_each("delete_template_uses", graphs))) if graphs else ()
+    ):
         if revision:
             db.run("delete_unused_template_revision", name, revision)
 
@@ -50,21 +55,35 @@ def inherited(db: Database, node: int) -> dict[str, str]:
 def find_spec(db: Database, name: str, revision: str) -> TemplateSpec | None:
     """Return the pinned revision of a template, or else the current one."""
     old = db.scalar("get_template_revision", name, revision) if revision else None
-    return msgspec.msgpack.decode(old, type=TemplateSpec) if old else template_rows.find_spec(db, name)
+    return (
+        msgspec.msgpack.decode(old, type=TemplateSpec) if old else template_rows.find_spec(db, name)
+    )
 
 
 def pinned_spec_hashes(db: Database, step: int) -> dict[str, str]:
     """Return the spec hash that the resource of each template had when a step's run was pinned to it."""
-    return {name: spec_hash for name, revision in inherited(db, step).items() if (spec_hash := _spec_hash(revision))}
+    return {
+        name: spec_hash
+        for name, revision in inherited(db, step).items()
+        if (spec_hash := _spec_hash(revision))
+    }
 
 
 def describe(db: Database, stored: template.Template) -> TemplateRecord:
     """Return the record that describes a stored template, with counts of its unfinished runs."""
-    # Runs are counted by the revision that they are pinned to. The key "" is always present, and counts unpinned runs.
+    # Runs are counted by the revision that they are pinned to. The key "" is always present, and
+    # counts unpinned runs.
     counts = dict[str, int](db.run("count_template_uses", stored.name, _MAX_COUNTED))
-    old = {revision: count for revision, count in counts.items() if revision not in ("", stored.revision)}
-    # Count the runs that wait for a slot, and the `uncounted` ones, which are outside the current concurrency limit.
-    limited = run_limits.count_runs(db, stored) if stored.spec.concurrency else run_limits.RunCounts()
+    old = {
+        revision: count
+        for revision, count in counts.items()
+        if revision not in ("", stored.revision)
+    }
+    # Count the runs that wait for a slot, and the `uncounted` ones, which are outside the current
+    # concurrency limit.
+    limited = (
+        run_limits.count_runs(db, stored) if stored.spec.concurrency else run_limits.RunCounts()
+    )
     # If a Kubernetes resource manages the template, each revision ends with a hash of that
     # resource's spec. Other revisions give "", which is dropped.
     old_spec_hashes = sorted(set(map(_spec_hash, old)) - {""})

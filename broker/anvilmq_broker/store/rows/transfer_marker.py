@@ -16,7 +16,8 @@ class Marker(msgspec.Struct, frozen=True):
     Attributes:
         state: Brokers start only on an active database.
         dataset: Random ID that every copy of the same broker's data shares.
-        copy: Random ID of one attempt to copy the data. It pairs a retired source with its verified target.
+        copy: Random ID of one attempt to copy the data. It pairs a retired source with its verified
+            target.
     """
 
     state: Literal["active", "incomplete", "retired"] = "active"
@@ -45,5 +46,6 @@ def require_active(db: Database) -> None:
         )
     if state == "incomplete":
         raise StartupError(
-            "migration_incomplete", f"a migration into this {store} store has not finished: run {command} again"
+            "migration_incomplete",
+            f"a migration into this {store} store has not finished: run {command} again",
         )

@@ -38,17 +38,22 @@ class Kind(ABC):
     async def delete(ctx: Context, namespace: str, name: str, owner: types_pb2.Owner) -> None:
         """Delete a definition if it exists. Raises AnvilError."""
 
-    async def complete_status(self, status: dict[str, Any] | None, stored: Stored | None) -> dict[str, Any] | None:
+    async def complete_status(
+        self, status: dict[str, Any] | None, stored: Stored | None
+    ) -> dict[str, Any] | None:
         """Add this kind's details to the new status. None stands for an unchanged status."""
         return status
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
         """Convert a broker's error to a condition's reason and message, with fields named as in the manifest.
 
-        If the broker is too old but is about to be upgraded, the result is a wait for that upgrade instead.
+        If the broker is too old but is about to be upgraded, the result is a wait for that upgrade
+        instead.
         """
         verdict = view.unless_upgrading(verdicts.from_error(error), self.broker)
         return Verdict(verdict.reason, self.with_manifest_fields(verdict.message))
 
     def with_manifest_fields(self, message: str) -> str:
-        return field_paths.translate(message, {"kind": self.resource.key.kind, "spec": self.resource.spec})
+        return field_paths.translate(
+            message, {"kind": self.resource.key.kind, "spec": self.resource.spec}
+        )

@@ -12,7 +12,9 @@ from anvilmq_proto.v1 import queue_service_pb2, types_pb2
 class QueueKind(Kind):
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
         request = definitions.queue_request(self.resource, self.ctx.settings.manager)
-        response = await self.ctx.brokers.call(self.namespace, "ApplyQueue", lambda admin: admin.apply_queue(request))
+        response = await self.ctx.brokers.call(
+            self.namespace, "ApplyQueue", lambda admin: admin.apply_queue(request)
+        )
         owner = response.queue.owner
         return Stored(owner.uid, owner.generation, owner.spec_hash), response.outcome
 

@@ -34,19 +34,29 @@ class SchedulerKind(Kind):
         response = await ctx.brokers.call(
             self.namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request)
         )
-        return plan.stored_of(response.scheduler, ctx.registry.pooled_queues(self.namespace)), response.outcome
+        return plan.stored_of(
+            response.scheduler, ctx.registry.pooled_queues(self.namespace)
+        ), response.outcome
 
     @staticmethod
     async def delete(ctx: Context, namespace: str, name: str, owner: types_pb2.Owner) -> None:
         request = pb.DeleteSchedulerRequest(name=name, owner=owner, allow_missing=True)
-        await ctx.brokers.call(namespace, "DeleteScheduler", lambda admin: admin.delete_scheduler(request))
+        await ctx.brokers.call(
+            namespace, "DeleteScheduler", lambda admin: admin.delete_scheduler(request)
+        )
 
-    async def complete_status(self, status: dict[str, Any] | None, stored: plan.Stored | None) -> dict[str, Any] | None:
+    async def complete_status(
+        self, status: dict[str, Any] | None, stored: plan.Stored | None
+    ) -> dict[str, Any] | None:
         if self.resource.is_paused:
             return status
-        return await triggers.start_requested_run(self.ctx, self.resource, await self._with_runs(status, stored))
+        return await triggers.start_requested_run(
+            self.ctx, self.resource, await self._with_runs(status, stored)
+        )
 
-    async def _with_runs(self, status: dict[str, Any] | None, stored: plan.Stored | None) -> dict[str, Any] | None:
+    async def _with_runs(
+        self, status: dict[str, Any] | None, stored: plan.Stored | None
+    ) -> dict[str, Any] | None:
         """Return the scheduler's status with details of its schedule and runs.
 
         `status` is None if this reconciliation has not changed it so far, and a result of None
@@ -84,7 +94,10 @@ async def _describe_or_fall_back(
     """
     if conditions.is_true(status, Condition.READY):
         return await _describe(ctx, resource, broker, status)
-    unreachable = conditions.reason_of(status, Condition.READY) in (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
+    unreachable = conditions.reason_of(status, Condition.READY) in (
+        Reason.BROKER_NOT_READY,
+        Reason.BROKER_DENIED,
+    )
     has_previous_version = "appliedHash" in status
     if unreachable or not has_previous_version:
         return status
@@ -109,7 +122,9 @@ async def _describe(
     if "description" in ctx.statuses.undeclared(resource.key.kind):
         return status  # The installed CRD is outdated, and would drop the field.
     schedule = definitions.scheduler_request(resource, ctx.settings.manager).scheduler.spec.schedule
-    cleared = {name: value for name, value in status.items() if name not in ("description", "warnings")}
+    cleared = {
+        name: value for name, value in status.items() if name not in ("description", "warnings")
+    }
     try:
         preview = await ctx.preview(resource.key.namespace, schedule)
     except errors.AnvilError as error:
@@ -118,8 +133,14 @@ async def _describe(
         return status if plan.is_applied(resource) else cleared
     status = cleared | {"description": preview.description[: conditions.MAX_MESSAGE]}
     spec_pitfalls = pitfalls.of_scheduler(resource.spec)
-    if warnings := [*preview.warnings, *own_warnings, *(f"spec.{warning}" for warning in spec_pitfalls)]:
-        status["warnings"] = [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
+    if warnings := [
+        *preview.warnings,
+        *own_warnings,
+        *(f"spec.{warning}" for warning in spec_pitfalls),
+    ]:
+        status["warnings"] = [
+            warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]
+        ]
     return status
 
 
@@ -130,12 +151,18 @@ def _workspace_warnings(ctx: Context, resource: model.Resource) -> list[str]:
     return workspaces.replacement_warnings(template, ctx.registry.outlines[resource.key.namespace])
 
 
-async def _sync_previous(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
+async def _sync_previous(
+    ctx: Context, resource: model.Resource, status: dict[str, Any]
+) -> dict[str, Any]:
     """Apply spec.suspend to the generation that the broker still has, and mention that generation in the status."""
     namespace, suspend = resource.key.namespace, bool(resource.spec.get("suspend"))
     get = pb.GetSchedulerRequest(name=resource.key.name)
     try:
-        stored = (await ctx.brokers.call(namespace, "GetScheduler", lambda admin: admin.get_scheduler(get))).scheduler
+        stored = (
+            await ctx.brokers.call(
+                namespace, "GetScheduler", lambda admin: admin.get_scheduler(get)
+            )
+        ).scheduler
         if stored.owner.uid != resource.uid or stored.owner.generation >= resource.generation:
             return status
         if stored.spec.suspended != suspend:
@@ -148,7 +175,9 @@ async def _sync_previous(ctx: Context, resource: model.Resource, status: dict[st
     except (errors.NotFound, errors.InvalidArgument):
         # The previous generation is gone or has become invalid too, so it cannot create runs.
         return status
-    note = f" (generation {stored.owner.generation} is {'suspended' if suspend else 'still running'})"
+    note = (
+        f" (generation {stored.owner.generation} is {'suspended' if suspend else 'still running'})"
+    )
     annotated = [
         item | {"message": item["message"] + note}
         if item["type"] in (Condition.READY, Condition.STALLED) and item["message"]
@@ -156,5 +185,7 @@ async def _sync_previous(ctx: Context, resource: model.Resource, status: dict[st
         for item in status["conditions"]
     ]
     now = ctx.clock.wall_ms()
-    status = plan.with_condition(resource, status | {"conditions": annotated}, view.suspended(resource), now)
+    status = plan.with_condition(
+        resource, status | {"conditions": annotated}, view.suspended(resource), now
+    )
     return plan.with_runs(resource, status, plan.stored_of(stored), now)

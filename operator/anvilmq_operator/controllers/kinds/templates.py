@@ -40,7 +40,8 @@ class TemplateKind(Kind):
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
         """Send the template to the broker, and return its stored state with any warnings.
 
-        Its handlers are first saved in a ControllerRevision, for the runs that stay pinned to this version of it.
+        Its handlers are first saved in a ControllerRevision, for the runs that stay pinned to this
+        version of it.
         """
         ctx = self.ctx
         resource = self.resource
@@ -52,8 +53,13 @@ class TemplateKind(Kind):
         owner = response.template.owner
         runs = response.template.runs
         await self._adopt_restored_revisions(runs.outdated_spec_hashes)
-        spec_warnings = [*map(self.with_manifest_fields, response.template.warnings), *self._pitfalls()]
-        is_edit = "appliedHash" in resource.status and resource.status["appliedHash"] != owner.spec_hash
+        spec_warnings = [
+            *map(self.with_manifest_fields, response.template.warnings),
+            *self._pitfalls(),
+        ]
+        is_edit = (
+            "appliedHash" in resource.status and resource.status["appliedHash"] != owner.spec_hash
+        )
         reused_version_warnings = await self._check_version(owner.spec_hash, is_edit=is_edit)
         dry_run = ctx.registry.dry_run(resource.key)
         pod_warnings = [message for message in (dry_run.denial, dry_run.warning) if message]
@@ -109,10 +115,16 @@ class TemplateKind(Kind):
 
     @staticmethod
     async def delete(ctx: Context, namespace: str, name: str, owner: types_pb2.Owner) -> None:
-        request = flow_template_service_pb2.DeleteFlowTemplateRequest(name=name, owner=owner, allow_missing=True)
-        await ctx.brokers.call(namespace, "DeleteFlowTemplate", lambda admin: admin.delete_flow_template(request))
+        request = flow_template_service_pb2.DeleteFlowTemplateRequest(
+            name=name, owner=owner, allow_missing=True
+        )
+        await ctx.brokers.call(
+            namespace, "DeleteFlowTemplate", lambda admin: admin.delete_flow_template(request)
+        )
 
-    async def complete_status(self, status: dict[str, Any] | None, stored: Stored | None) -> dict[str, Any] | None:
+    async def complete_status(
+        self, status: dict[str, Any] | None, stored: Stored | None
+    ) -> dict[str, Any] | None:
         """Add warnings and run details to the status, and delete the revisions that no run needs.
 
         A revision is a ControllerRevision with the handlers of one version of the template.
@@ -120,7 +132,8 @@ class TemplateKind(Kind):
         The status of a paused or terminating template is returned as it is.
         """
         resource = self.resource
-        # `kubectl delete --cascade=orphan` would leave the template's revisions behind, although nothing can use them.
+        # `kubectl delete --cascade=orphan` would leave the template's revisions behind, although
+        # nothing can use them.
         await revisions.delete_if_orphaning(self.ctx, resource)
         if resource.is_paused or resource.deleting:
             return status
@@ -137,12 +150,16 @@ class TemplateKind(Kind):
     def _with_current_warnings(self, status: dict[str, Any]) -> dict[str, Any]:
         """Return the status with fresh versions of the warnings that can change without an edit of this template.
 
-        They concern the workspaces and concurrency slots of nested templates, and a broker that is too old for notices.
+        They concern the workspaces and concurrency slots of nested templates, and a broker that is
+        too old for notices.
         """
         # An outline summarizes a template's workspace and the templates that it nests.
         outlines = self.ctx.registry.outlines[self.namespace]
         own_outline = workspaces.outline(self.resource.spec)
-        current = [one[: conditions.MAX_MESSAGE] for one in workspaces.sharing_warnings(own_outline, outlines)]
+        current = [
+            one[: conditions.MAX_MESSAGE]
+            for one in workspaces.sharing_warnings(own_outline, outlines)
+        ]
         current += shared_slots.warnings(own_outline, outlines)
         if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker):
             current.append(_NO_NOTICES)
@@ -150,7 +167,8 @@ class TemplateKind(Kind):
         prefixes = (workspaces.WARNING_PREFIX, shared_slots.WARNING_PREFIX, _NO_NOTICES)
         others = [one for one in status.get("warnings", ()) if not one.startswith(prefixes)]
         if definition.is_applied(self.resource):
-            # Check the spec for likely mistakes again, in case an older operator with fewer checks applied it.
+            # Check the spec for likely mistakes again, in case an older operator with fewer checks
+            # applied it.
             others = list(dict.fromkeys([*others, *self._pitfalls()]))
         has_warnings = bool(current or others)
         if not has_warnings and "warnings" not in status:
@@ -159,12 +177,17 @@ class TemplateKind(Kind):
 
     def _pitfalls(self) -> list[str]:
         """Return warnings about parts of the spec that are valid but probably mistakes."""
-        return [f"spec.{warning}"[: conditions.MAX_MESSAGE] for warning in pitfalls.of_template(self.resource.spec)]
+        return [
+            f"spec.{warning}"[: conditions.MAX_MESSAGE]
+            for warning in pitfalls.of_template(self.resource.spec)
+        ]
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
         """Also name the node at fault."""
         verdict = super().verdict(error)
         if not isinstance(error, errors.CallError):
             return verdict
-        node = definitions.node_at_fault(model.parse(self.resource.spec, TemplateSpec).nodes, error.fields)
+        node = definitions.node_at_fault(
+            model.parse(self.resource.spec, TemplateSpec).nodes, error.fields
+        )
         return Verdict(verdict.reason, f"node {node}: {verdict.message}") if node else verdict

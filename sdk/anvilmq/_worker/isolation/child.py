@@ -55,7 +55,9 @@ def main(socket_fd: int, stack_fd: int) -> None:
     except BaseException:  # noqa: BLE001 - importing user code can raise anything
         parent.send(messages.Ready(traceback.format_exc()))
         return
-    threading.Thread(target=child.listen, args=(connection,), name="anvilmq-parent", daemon=True).start()
+    threading.Thread(
+        target=child.listen, args=(connection,), name="anvilmq-parent", daemon=True
+    ).start()
     parent.send(messages.Ready())
     child.serve()
 
@@ -82,7 +84,10 @@ class _Parent(logging.Handler):
         """Keep the handlers that must run here. The worker runs the others, so that only one process rotates a file."""
         root = logging.getLogger()
         for handler in list(root.handlers):
-            if logs.runs_application_code(handler) and logs.handler_key(handler) in setup.log_handlers:
+            if (
+                logs.runs_application_code(handler)
+                and logs.handler_key(handler) in setup.log_handlers
+            ):
                 handler.addFilter(logs.JobFields())
             else:
                 root.removeHandler(handler)
@@ -98,7 +103,11 @@ class _Parent(logging.Handler):
                 sys.stderr.write(f"{text}\n")
                 return
             fields = vars(record) | {"msg": record.message, "args": None, "exc_info": None}
-            self.send(messages.LogRecord({name: _picklable(value) for name, value in fields.items()}, self._kept))
+            self.send(
+                messages.LogRecord(
+                    {name: _picklable(value) for name, value in fields.items()}, self._kept
+                )
+            )
         except Exception:  # noqa: BLE001 - logging handlers must not raise
             self.handleError(record)
 
@@ -127,11 +136,17 @@ class _Parent(logging.Handler):
             sys.stdout.flush()
         self.flusher.flush()
         if ending.settlement is None or attempt.cause not in (None, Cause.SHUTDOWN):
-            self.send(messages.Stopped(error_reports.describe(ending.error).stack if ending.error else ""))
+            self.send(
+                messages.Stopped(error_reports.describe(ending.error).stack if ending.error else "")
+            )
         else:
             encoded = ending.settlement.SerializeToString()
             self.send(
-                messages.Finished(encoded, ending.is_final, recycling.resident_bytes() if self.is_reusable else None)
+                messages.Finished(
+                    encoded,
+                    ending.is_final,
+                    recycling.resident_bytes() if self.is_reusable else None,
+                )
             )
 
 
@@ -148,8 +163,12 @@ class _Child:
         self._context = contextvars.copy_context()
         self._lifespan = Lifespan(app.startup_hooks, app.shutdown_hooks)
         self._lifespan.on_error = parent.retire
-        self._loop.run_until_complete(self._loop.create_task(self._lifespan.start(), context=self._context))
-        if missing := set(setup.middleware) - {type(middleware).__name__ for middleware in app.middleware}:
+        self._loop.run_until_complete(
+            self._loop.create_task(self._lifespan.start(), context=self._context)
+        )
+        if missing := set(setup.middleware) - {
+            type(middleware).__name__ for middleware in app.middleware
+        }:
             names = ", ".join(sorted(missing))
             raise RuntimeError(
                 f"middleware {names} must be added when {setup.app.module} is imported or in a startup hook"
@@ -191,7 +210,9 @@ class _Child:
     def serve(self) -> None:
         while (request := self._requests.get()) is not None:
             self._run(*request)
-        event_loop.run_until_done(self._loop.create_task(self._lifespan.stop(), context=self._context))
+        event_loop.run_until_done(
+            self._loop.create_task(self._lifespan.stop(), context=self._context)
+        )
 
     def _interrupt_sync_handler(self, attempt: Attempt) -> None:
         """Signal the main thread until the handler has been interrupted. The worker then discards this process."""
@@ -213,7 +234,9 @@ class _Child:
             and _Parent.send.__code__ not in running
         ):
             self._to_interrupt = None
-            if not isinstance(sys.exception(), Interrupted):  # The handler is not already cleaning up.
+            if not isinstance(
+                sys.exception(), Interrupted
+            ):  # The handler is not already cleaning up.
                 raise Interrupted(attempt.cause, attempt.cause_text)
 
     def _create_attempt(self, run: messages.Run) -> Attempt:
@@ -221,7 +244,14 @@ class _Child:
         self._parent.features = run.features
         definition: Any = None  # The main thread looks it up, because that may import user code.
         return Attempt(
-            delivery, definition, self._slots, self._parent, delivery.job_id, delivery.lease_token, 0.0, run.deadline_ms
+            delivery,
+            definition,
+            self._slots,
+            self._parent,
+            delivery.job_id,
+            delivery.lease_token,
+            0.0,
+            run.deadline_ms,
         )
 
     def _run(self, attempt: Attempt, handler_module: str) -> None:
@@ -231,7 +261,9 @@ class _Child:
             self._parent.settle(attempt, settlements.fail(attempt, error))
             return
         if attempt.definition.is_async:
-            event_loop.run_until_done(self._loop.create_task(self._run_async(attempt), context=self._context.copy()))
+            event_loop.run_until_done(
+                self._loop.create_task(self._run_async(attempt), context=self._context.copy())
+            )
         else:
             attempt.thread_id = threading.get_ident()
             self._context.copy().run(self._executor.run_sync, attempt)
@@ -245,12 +277,16 @@ class _Child:
             importlib.import_module(module)
         if definition := self._app.registry.find(delivery.queue, delivery.name):
             return definition
-        raise LookupError(f"importing {module} did not register job {delivery.name}. Define it at module level.")
+        raise LookupError(
+            f"importing {module} did not register job {delivery.name}. Define it at module level."
+        )
 
 
 async def _save_step(client: Client, step: wire.StepResult) -> int:
     """Save a step over the child's own connection. The worker kills the child if its lease expires during an outage."""
-    response = await client.send(wire.SaveStepsResponse, wire.SaveStepsRequest(steps=[step]), _SAVE_TIMEOUT_S)
+    response = await client.send(
+        wire.SaveStepsResponse, wire.SaveStepsRequest(steps=[step]), _SAVE_TIMEOUT_S
+    )
     if response.errors:
         raise errors.from_item_error(response.errors[0])
     return sum(response.backoffs_ms)

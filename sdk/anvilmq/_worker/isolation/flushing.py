@@ -24,7 +24,9 @@ class Flusher:
     def flush(self) -> None:
         """Flush and wait briefly, unless an earlier flush is still stuck."""
         if self._middleware and (self._thread is None or not self._thread.is_alive()):
-            self._thread = threading.Thread(target=self._flush_all, name="anvilmq-flush", daemon=True)
+            self._thread = threading.Thread(
+                target=self._flush_all, name="anvilmq-flush", daemon=True
+            )
             self._thread.start()
             self._thread.join(FLUSH_WAIT_S)
 

@@ -17,7 +17,9 @@ _LOADING: Final = threading.Event()
 
 def locate(app: object, import_path: str | None) -> AppLocation:
     if _LOADING.is_set():
-        raise RuntimeError('importing the app starts a worker. Move that code under `if __name__ == "__main__":`.')
+        raise RuntimeError(
+            'importing the app starts a worker. Move that code under `if __name__ == "__main__":`.'
+        )
     module, _, attribute = (import_path or _find_variable(app)).partition(":")
     preparation: dict[str, Any] = {"sys_argv": sys.argv, "dir": str(Path.cwd())}
     if module == "__main__":
@@ -40,9 +42,12 @@ def load(location: AppLocation) -> Any:
 
 def _find_variable(app: object) -> str:
     for name, module in list(sys.modules.items()):
-        # Skip subclasses of ModuleType, because reading their attributes could trigger a lazy import.
+        # Skip subclasses of ModuleType, because reading their attributes could trigger a lazy
+        # import.
         if type(module) is ModuleType and vars(module).get("__file__"):
             for attribute, value in list(vars(module).items()):
                 if value is app:
                     return f"{name}:{attribute}"
-    raise ValueError("process isolation needs to import the app. Assign it to a module-level variable in a file.")
+    raise ValueError(
+        "process isolation needs to import the app. Assign it to a module-level variable in a file."
+    )

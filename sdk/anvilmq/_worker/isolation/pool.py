@@ -50,7 +50,8 @@ class ProcessPool:
         self._children: set[ChildProcess] = set()
         self._idle: list[ChildProcess] = []
         self._closed = False
-        # Linux kills a child when the thread that started it exits, so one long-lived thread starts all of them.
+        # Linux kills a child when the thread that started it exits, so one long-lived thread starts
+        # all of them.
         self._spawner = ThreadPoolExecutor(1, "anvilmq-spawner")
 
     async def start(self) -> None:
@@ -77,7 +78,9 @@ class ProcessPool:
         if used_bytes is None:
             self._discard(child)
         elif self._max_memory is not None and used_bytes > self._max_memory:
-            _log.info("handler_process_recycled: the process uses %d MiB of memory", used_bytes >> 20)
+            _log.info(
+                "handler_process_recycled: the process uses %d MiB of memory", used_bytes >> 20
+            )
             self._stop([child])
         elif self._max_jobs is not None and child.job_count >= self._max_jobs:
             self._stop([child])
@@ -110,7 +113,11 @@ class ProcessPool:
             return settlements.interrupted(attempt), 0
         module = attempt.definition.fn.__module__
         features = frozenset(attempt.reports.features)
-        child.send(messages.Run(attempt.delivery.SerializeToString(), attempt.deadline_ms, module, features))
+        child.send(
+            messages.Run(
+                attempt.delivery.SerializeToString(), attempt.deadline_ms, module, features
+            )
+        )
         child.job_count += 1
         notified, kill_at = False, math.inf
         while (cause := attempt.cause) in (None, Cause.SHUTDOWN):
@@ -141,7 +148,10 @@ class ProcessPool:
         """Let the handler clean up. If it does not finish in time, kill its process and raise HandlerCrashed."""
         child.send(messages.Interrupt(cause, attempt.cause_text))
         deadline, message = time.monotonic() + CLEANUP_S, None
-        while not isinstance(message, messages.Stopped | messages.Finished) and time.monotonic() < deadline:
+        while (
+            not isinstance(message, messages.Stopped | messages.Finished)
+            and time.monotonic() < deadline
+        ):
             message = child.receive()
         stopped = isinstance(message, messages.Stopped | messages.Finished)
         stack = getattr(message, "stack", "") if stopped else child.abort()
@@ -187,7 +197,9 @@ class ProcessPool:
             deadline = time.monotonic() + START_TIMEOUT_S
             while not isinstance(message := child.receive(), messages.Ready):
                 if time.monotonic() > deadline:
-                    raise errors.HandlerCrashed(f"a handler process took too long to start:\n{child.abort()}")
+                    raise errors.HandlerCrashed(
+                        f"a handler process took too long to start:\n{child.abort()}"
+                    )
             if message.error:
                 raise errors.HandlerCrashed(f"a handler process failed to start:\n{message.error}")
         except BaseException:

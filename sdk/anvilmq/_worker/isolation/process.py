@@ -29,8 +29,8 @@ _BOOTSTRAP: Final = (
 class ChildProcess:
     """A new interpreter, because forking is unsafe once threads and gRPC are running.
 
-    The child leads its own session. Signals that it sends to its process group therefore miss the worker, and killing
-    the group also stops the processes that its handler has started.
+    The child leads its own session. Signals that it sends to its process group therefore miss the
+    worker, and killing the group also stops the processes that its handler has started.
     """
 
     def __init__(self) -> None:
@@ -43,7 +43,14 @@ class ChildProcess:
         with remote, stack_writer:
             fds = (remote.fileno(), stack_writer.fileno())
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-c", _BOOTSTRAP, json.dumps(sys.path, default=str), *map(str, fds)],
+                [
+                    sys.executable,
+                    "-P",
+                    "-c",
+                    _BOOTSTRAP,
+                    json.dumps(sys.path, default=str),
+                    *map(str, fds),
+                ],
                 stdin=subprocess.DEVNULL,
                 pass_fds=fds,
                 start_new_session=True,
@@ -66,7 +73,9 @@ class ChildProcess:
             message, was_alive = None, False
         if message is None and not was_alive:
             stack = self._reap()
-            error = errors.HandlerCrashed(f"the handler's process {_describe_exit(self._process.returncode)}")
+            error = errors.HandlerCrashed(
+                f"the handler's process {_describe_exit(self._process.returncode)}"
+            )
             error.add_note(stack)
             raise error
         if isinstance(message, messages.LogRecord):
@@ -117,4 +126,6 @@ def _describe_exit(code: int) -> str:
     if code >= 0:
         return f"exited with code {code}"
     name = next((known.name for known in signal.Signals if known == -code), f"signal {-code}")
-    return f"was killed by {name}" + (". It may have run out of memory." if code == -signal.SIGKILL else "")
+    return f"was killed by {name}" + (
+        ". It may have run out of memory." if code == -signal.SIGKILL else ""
+    )

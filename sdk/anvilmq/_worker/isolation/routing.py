@@ -13,7 +13,8 @@ from anvilmq.jobs import Isolation, JobDef, Registry
 class IsolatedJob:
     """Wraps a job definition whose handler runs in a child process.
 
-    The worker treats it as a sync handler, because a thread waits for the child during each attempt.
+    The worker treats it as a sync handler, because a thread waits for the child during each
+    attempt.
     """
 
     is_async = False
@@ -34,16 +35,23 @@ class Router:
 
     def find(self, queue: str, name: str) -> RunnableJob | None:
         job = self._registry.find(queue, name)
-        return cast("RunnableJob", IsolatedJob(job)) if job is not None and self._is_isolated(job) else job
+        return (
+            cast("RunnableJob", IsolatedJob(job))
+            if job is not None and self._is_isolated(job)
+            else job
+        )
 
     def initial_processes(self, pools: Iterable[Slots]) -> int:
         """Return the number of child processes to start in advance.
 
-        A pool needs one per concurrency slot if all of its jobs are isolated, and just one if only some are.
+        A pool needs one per concurrency slot if all of its jobs are isolated, and just one if only
+        some are.
         """
         total = 0
         for pool in pools:
-            isolated = [self._is_isolated(job) for job in self._registry if job.queue in pool.queues]
+            isolated = [
+                self._is_isolated(job) for job in self._registry if job.queue in pool.queues
+            ]
             if any(isolated):
                 total += pool.slots if all(isolated) else 1
         return total

@@ -33,7 +33,8 @@ def length(anvil: Anvil, queue: str) -> int:
 def purge(anvil: Anvil, queue: str) -> int:
     """Delete the waiting and postponed tasks, and return their number.
 
-    On Redis, workers hold the retries and the tasks with an `eta`, so these are deleted only if the queue has none.
+    On Redis, workers hold the retries and the tasks with an `eta`, so these are deleted only if the
+    queue has none.
     """
     if (info := _find(anvil, queue)) is None:
         return 0
@@ -42,10 +43,15 @@ def purge(anvil: Anvil, queue: str) -> int:
         for job_ids in _postponed_pages(anvil, info) if info.workers else ():
             for start in range(0, len(job_ids), _messages.CONCURRENT_CALLS):
                 requests = [
-                    jobs.DeleteJobRequest(job_id=one) for one in job_ids[start : start + _messages.CONCURRENT_CALLS]
+                    jobs.DeleteJobRequest(job_id=one)
+                    for one in job_ids[start : start + _messages.CONCURRENT_CALLS]
                 ]
-                for call in [anvil.client.call(jobs.DeleteJobResponse, request) for request in requests]:
-                    with contextlib.suppress(errors.JobNotFound, errors.FailedPrecondition):  # A worker has taken it.
+                for call in [
+                    anvil.client.call(jobs.DeleteJobResponse, request) for request in requests
+                ]:
+                    with contextlib.suppress(
+                        errors.JobNotFound, errors.FailedPrecondition
+                    ):  # A worker has taken it.
                         deleted += call.result().deleted_count
     delete = anvil.queue(queue).delete_jobs_sync
     return deleted + delete(states=["waiting"] if info.workers else ["waiting", "delayed"]).changed
@@ -59,12 +65,16 @@ def _postponed_pages(anvil: Anvil, info: QueueInfo) -> Iterator[list[str]]:
     """Yield the job IDs of the postponed tasks among each page of delayed jobs."""
     horizon_s = 2 * _messages.POSTPONE_S + info.counts["delayed"] / _messages.RETURNS_PER_S
     due_ms = anvil.client.clock.now_ms() + int(horizon_s * 1_000)
-    selection = jobs.JobFilter(queue=info.name, states=["JOB_STATE_DELAYED"], due_before_at_ms=due_ms)
+    selection = jobs.JobFilter(
+        queue=info.name, states=["JOB_STATE_DELAYED"], due_before_at_ms=due_ms
+    )
     request, has_more = (
         jobs.ListJobsRequest(filter=selection, page_size=1_000, skip_total=True),
         info.counts["delayed"] > 0,
     )
     while has_more:
         page = anvil.client.call(jobs.ListJobsResponse, request).result()
-        yield [job.job_id for job in page.jobs if job.starts > job.attempt]  # A release refunds its attempt.
+        yield [
+            job.job_id for job in page.jobs if job.starts > job.attempt
+        ]  # A release refunds its attempt.
         request.page_token, has_more = page.next_page_token, bool(page.next_page_token)

@@ -26,7 +26,8 @@ def is_replaceable(celery: Any) -> bool:
 
     A subclass that only extends `tick` or `sync`, for example for a liveness probe, is replaceable.
     """
-    # Beat has always run the classes with other names, so their deployments do not expect schedulers.
+    # Beat has always run the classes with other names, so their deployments do not expect
+    # schedulers.
     if not str(celery.conf.beat_scheduler).endswith("PersistentScheduler"):
         return False
     scheduler_class = configured(celery)

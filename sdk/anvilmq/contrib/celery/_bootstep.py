@@ -66,7 +66,11 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         self.deliveries = Deliveries(c, self._resize)
         self.handler = Handler(self._anvil, self.deliveries)
         avoids_prefetch = c.prefetch_multiplier == 1 or conf.get("worker_disable_prefetch")
-        self.options = {"name": c.hostname, "prefetch": 0 if avoids_prefetch else None, "grace": _NO_GRACE}
+        self.options = {
+            "name": c.hostname,
+            "prefetch": 0 if avoids_prefetch else None,
+            "grace": _NO_GRACE,
+        }
         self.is_hosted = False
         self._worker: Worker | None = None
         self._is_started = False
@@ -82,7 +86,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             )
         _internals.before_restart(self._stop_io)
         signals.worker_shutting_down.connect(self._drain, dispatch_uid=id(self))
-        logging.getLogger("anvilmq.worker").addFilter(lambda record: not str(record.msg).startswith(_HIDDEN))
+        logging.getLogger("anvilmq.worker").addFilter(
+            lambda record: not str(record.msg).startswith(_HIDDEN)
+        )
 
     def _attach(self) -> Any:
         """Prepare each connection of the consumer before any bootstep consumes from it."""
@@ -115,7 +121,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             self._add_task_queue(queue, *args, **options)
 
     def register(self, anvil: Anvil, queues: list[str]) -> None:
-        anvil.job(queue=queues[0], extra_queues=queues[1:], name=ANY_NAME, retry_on=[])(self.handler.handle)
+        anvil.job(queue=queues[0], extra_queues=queues[1:], name=ANY_NAME, retry_on=[])(
+            self.handler.handle
+        )
         anvil.registry.resolvers.append(lambda *_: anvil.registry.get(queues[0], ANY_NAME))
 
     def start(self, c: Any) -> None:
@@ -129,11 +137,15 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         self._timer = c.timer.call_repeatedly(1.0, self.refresh)
         if self._is_started:  # The consumer is restarting.
             return
-        if not isinstance(c.pool, prefork.TaskPool):  # Tasks share the interpreter with the thread that renews leases.
+        if not isinstance(
+            c.pool, prefork.TaskPool
+        ):  # Tasks share the interpreter with the thread that renews leases.
             self.handler.keeper = LeaseKeeper(self._anvil.client.settings)
             self.handler.keeper.ensure_running()
         self._is_started = True
-        for warning in _checks.warnings(c.app, c.pool.is_green or isinstance(c.pool, prefork.TaskPool)):
+        for warning in _checks.warnings(
+            c.app, c.pool.is_green or isinstance(c.pool, prefork.TaskPool)
+        ):
             _log.warning("setting_not_applied: %s", warning)
         queues = [queue.name for queue in c.task_consumer.queues]
         self.refresh()
@@ -142,8 +154,12 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             app = Anvil()
             app.use_client(self._anvil.client)
             self.register(app, queues)
-            worker = Worker(app, queues=queues, concurrency=self.handler.concurrency, **self.options)
-        worker_id = worker.id if worker else c.hostname  # The ID of a hosted worker is not known here.
+            worker = Worker(
+                app, queues=queues, concurrency=self.handler.concurrency, **self.options
+            )
+        worker_id = (
+            worker.id if worker else c.hostname
+        )  # The ID of a hosted worker is not known here.
         arguments = [queues, worker_id, self._declare(queues, worker_id)]
         threading.Thread(target=self._maintain_schedulers, args=arguments, daemon=True).start()
         arguments = [self._anvil, self.deliveries.callbacks, self._stopped]
@@ -168,14 +184,21 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
     def acknowledge(self, tag: str, ending: Exception | None) -> None:
         """Settle a message that Celery has rejected, or that a custom Strategy has handled."""
         if (delivery := self.deliveries.by_tag.get(tag)) is not None and delivery.request is None:
-            self.handler.inbox.post(lambda: delivery.end(ending))  # A revocation is announced after this call.
+            self.handler.inbox.post(
+                lambda: delivery.end(ending)
+            )  # A revocation is announced after this call.
 
     def refresh(self) -> None:
         """Follow the pool's size, which control commands can change, and its processes."""
         if self._stopped.is_set() or not self._is_started:
             return
-        pool, autoscaler = self._consumer.pool, getattr(self._consumer.controller, "autoscaler", None)
-        self.handler.concurrency = autoscaler.max_concurrency if autoscaler else _internals.pool_size(pool)
+        pool, autoscaler = (
+            self._consumer.pool,
+            getattr(self._consumer.controller, "autoscaler", None),
+        )
+        self.handler.concurrency = (
+            autoscaler.max_concurrency if autoscaler else _internals.pool_size(pool)
+        )
         self.deliveries.forget_exited_processes()
         if self.handler.keeper is not None:
             self.handler.keeper.ensure_running()
@@ -198,7 +221,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         self._stopped.set()
         self.stop(c)
         self.handler.inbox.run_all()
-        if worker_state.should_terminate is None:  # After a warm shutdown, the pool has reported every start.
+        if (
+            worker_state.should_terminate is None
+        ):  # After a warm shutdown, the pool has reported every start.
             self.deliveries.take_back()
         self._abandon_tasks()
         if self._worker is not None:
@@ -210,9 +235,17 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
     def _stop_worker(self, worker: Worker) -> None:
         """Wait for the broker to record every outcome. Otherwise it would treat the tasks as cut short by a crash."""
         assert worker.runtime is not None
-        io, finished, began_at = self._anvil.client.io, worker.runtime.dispatcher.finished, time.monotonic()
+        io, finished, began_at = (
+            self._anvil.client.io,
+            worker.runtime.dispatcher.finished,
+            time.monotonic(),
+        )
         stopping, is_logged = io.run(worker.stop), False
-        limit_s = _BROKER_WAIT_S if self.options["grace"] == _NO_GRACE else durations.parse_s(self.options["grace"])
+        limit_s = (
+            _BROKER_WAIT_S
+            if self.options["grace"] == _NO_GRACE
+            else durations.parse_s(self.options["grace"])
+        )
         while not finished.done():
             self.handler.inbox.run_all()
             waited_s = time.monotonic() - began_at
@@ -220,11 +253,16 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
                 worker.drain()  # A second request ends the wait.
             if waited_s > 5 and not is_logged:
                 is_logged = True
-                _log.warning("waiting_for_broker: it has not yet recorded how this worker's last tasks ended")
+                _log.warning(
+                    "waiting_for_broker: it has not yet recorded how this worker's last tasks ended"
+                )
             time.sleep(0.02)
         stopping.result()
         if unreported := len(worker.runtime.session.leases):
-            _log.error("outcomes_not_reported: the broker will treat %d tasks as if this worker had died", unreported)
+            _log.error(
+                "outcomes_not_reported: the broker will treat %d tasks as if this worker had died",
+                unreported,
+            )
 
     def _stop_io(self) -> None:
         """Close the clients and stop their thread, whose event loop aborts the process if it loses its descriptors."""
@@ -236,7 +274,10 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
     def _resize(self) -> None:
         def resize() -> None:
             if self._worker and self._worker.runtime:
-                parked = min(len(self.deliveries.parked), max(self._consumer.initial_prefetch_count or 10_000, 100))
+                parked = min(
+                    len(self.deliveries.parked),
+                    max(self._consumer.initial_prefetch_count or 10_000, 100),
+                )
                 embedding.resize(self._worker.runtime, queues, self.handler.concurrency + parked)
 
         if self._worker is not None:
@@ -245,7 +286,10 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def _drain(self, **_: object) -> None:
         if self._worker is not None and self._worker.runtime is not None:
-            dispatcher, grace_s = self._worker.runtime.dispatcher, durations.parse_s(self.options["grace"])
+            dispatcher, grace_s = (
+                self._worker.runtime.dispatcher,
+                durations.parse_s(self.options["grace"]),
+            )
             self._anvil.client.io.call_soon(lambda: dispatcher.shut_down(grace_s))
 
     def _on_finished(self, finished: Any) -> None:
@@ -269,12 +313,18 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
     def _abandon_tasks(self) -> list[Any]:
         running = self.deliveries.in_pool()
         for delivery in running:
-            _log.error("task_killed: %s[%s] was running at shutdown", delivery.request.name, delivery.request.id)
+            _log.error(
+                "task_killed: %s[%s] was running at shutdown",
+                delivery.request.name,
+                delivery.request.id,
+            )
             _internals.mark_cancelled(delivery.request)
             delivery.end(Release("the worker has shut down"))
         return [delivery.request for delivery in running]
 
-    def _maintain_schedulers(self, queues: list[str], worker_id: str, declared: list[str] | None) -> None:
+    def _maintain_schedulers(
+        self, queues: list[str], worker_id: str, declared: list[str] | None
+    ) -> None:
         while declared is None and not self._stopped.wait(1):
             declared = self._declare(queues, worker_id)
         if declared:

@@ -35,7 +35,9 @@ class Reporter:
         self._last_problem = ""
 
     def send(self, topic: str, queues: Collection[str], message: object) -> None:
-        self._client.io.call_soon(functools.partial(self._add, topic, sorted(queues), json.dumps(message).encode()))
+        self._client.io.call_soon(
+            functools.partial(self._add, topic, sorted(queues), json.dumps(message).encode())
+        )
 
     async def flush(self) -> None:
         if self._task is not None:
@@ -43,7 +45,11 @@ class Reporter:
 
     def _add(self, topic: str, queues: list[str], data: bytes) -> None:
         last = self._pending[-1] if self._pending else None
-        if last is None or (last.topic, list(last.queues)) != (topic, queues) or last.ByteSize() > _BATCH_BYTES:
+        if (
+            last is None
+            or (last.topic, list(last.queues)) != (topic, queues)
+            or last.ByteSize() > _BATCH_BYTES
+        ):
             self._pending.append(last := wire.BroadcastRequest(topic=topic, queues=queues))
         last.messages.append(data)
         if self._task is None or self._task.done():
@@ -80,12 +86,19 @@ def check_access(client: Client, queue: str) -> None:
 
 
 async def listen(
-    client: Client, topic: str, queues: Collection[str], cursor: int, inbox: Inbox, receive: Callable[..., Any]
+    client: Client,
+    topic: str,
+    queues: Collection[str],
+    cursor: int,
+    inbox: Inbox,
+    receive: Callable[..., Any],
 ) -> None:
     """Call `receive` with each message and its sender's scopes on kombu's thread, until this task is cancelled."""
     last_problem = ""
     while True:
-        request = wire.ReadBroadcastsRequest(topic=topic, queues=list(queues), cursor=cursor, wait_ms=_WAIT_S * 1_000)
+        request = wire.ReadBroadcastsRequest(
+            topic=topic, queues=list(queues), cursor=cursor, wait_ms=_WAIT_S * 1_000
+        )
         try:
             page = await client.send(wire.ReadBroadcastsResponse, request, _WAIT_S * 2)
         except errors.Closed:
@@ -95,11 +108,19 @@ async def listen(
             await asyncio.sleep(2)
             continue
         cursor, last_problem = page.cursor, ""
-        calls = [functools.partial(receive, data, item.scopes) for item in page.broadcasts for data in item.messages]
+        calls = [
+            functools.partial(receive, data, item.scopes)
+            for item in page.broadcasts
+            for data in item.messages
+        ]
         for call in calls[:-1]:
             inbox.post(call)
         if calls:  # Waiting for the last one keeps the inbox bounded.
-            inbox.post(functools.partial(_call_and_resolve, calls[-1], done := client.io.loop.create_future()))
+            inbox.post(
+                functools.partial(
+                    _call_and_resolve, calls[-1], done := client.io.loop.create_future()
+                )
+            )
             await done
 
 

@@ -21,14 +21,18 @@ _log = logging.getLogger("anvilmq.celery")
 
 
 def _prepare_worker(sender: Any, **_: object) -> None:
-    if not isinstance(sender, WorkController) or not _connection.is_anvilmq(sender.app.conf.broker_read_url):
+    if not isinstance(sender, WorkController) or not _connection.is_anvilmq(
+        sender.app.conf.broker_read_url
+    ):
         return
     from anvilmq.contrib.celery import _bootstep, _checks
 
     celery = sender.app
     if celery.conf.worker_direct:
         celery.amqp.queues.deselect([worker_direct(sender.hostname).name])
-    if problems := list(_checks.errors(celery, getattr(sender.pool_cls, "__module__", sender.pool_cls))):
+    if problems := list(
+        _checks.errors(celery, getattr(sender.pool_cls, "__module__", sender.pool_cls))
+    ):
         raise _checks.Refused("\n".join(f"error: {problem}" for problem in problems))
     try:
         _connection.prepare_to_fork(
@@ -47,10 +51,13 @@ def replace_beat(sender: Any, **_: object) -> None:
     is_replaced = not _schedules.reason_to_keep_beat(celery)
     is_custom = not type(sender.scheduler).__module__.startswith("celery.")
     if is_replaced and is_custom and type(sender.scheduler) is not _beat_classes.configured(celery):
-        raise SystemExit("error: workers would run beat_schedule too. Set beat_scheduler instead of using --scheduler.")
+        raise SystemExit(
+            "error: workers would run beat_schedule too. Set beat_scheduler instead of using --scheduler."
+        )
     try:
         anvil = _connection.connect(url, celery.conf.broker_transport_options)
-        # A beat that is embedded in a worker may be out of date, like any worker during a deployment.
+        # A beat that is embedded in a worker may be out of date, like any worker during a
+        # deployment.
         stored, kept = _schedules.hand_over(anvil, celery, may_delete=not _broadcasts.SERVED)
     except errors.AnvilError as error:
         if is_replaced:
@@ -63,14 +70,18 @@ def replace_beat(sender: Any, **_: object) -> None:
         sender.scheduler.apply_entry = functools.partial(
             _apply_if_kept, anvil, celery, kept, sender.scheduler.apply_entry
         )
-        output.write(f"`celery beat` must keep running for {kept}, whose arguments or options cannot be stored.\n")
+        output.write(
+            f"`celery beat` must keep running for {kept}, whose arguments or options cannot be stored.\n"
+        )
     else:
         output.write(f"AnvilMQ runs the {len(stored)} schedules, so `celery beat` can exit.\n")
         sender.stop()
     output.flush()
 
 
-def _apply_if_kept(anvil: Anvil, celery: Any, kept: list[str], apply: Any, entry: Any, producer: Any = None) -> None:
+def _apply_if_kept(
+    anvil: Anvil, celery: Any, kept: list[str], apply: Any, entry: Any, producer: Any = None
+) -> None:
     """Send an entry's task from beat, unless a worker that has the entry has since stored its scheduler."""
     try:
         if entry.name in kept and not _schedules.runs_in_workers(anvil, celery, entry.name):
@@ -80,4 +91,6 @@ def _apply_if_kept(anvil: Anvil, celery: Any, kept: list[str], apply: Any, entry
 
 
 signals.worker_init.connect(_prepare_worker)
-signals.beat_init.connect(replace_beat, dispatch_uid="anvilmq")  # The import hook may have connected it already.
+signals.beat_init.connect(
+    replace_beat, dispatch_uid="anvilmq"
+)  # The import hook may have connected it already.

@@ -37,14 +37,17 @@ def connect(url: str, options: dict[str, Any]) -> Anvil:
 @functools.cache
 def _app(url: str | None, *credentials: Any) -> Anvil:
     if url is not None:
-        url = url.removesuffix("/0")  # Redis's default database. Other numbers would silently share its queues.
+        url = url.removesuffix(
+            "/0"
+        )  # Redis's default database. Other numbers would silently share its queues.
         parse_url(url, "broker_url")
     return Anvil(url, **dict(zip(CREDENTIALS, credentials, strict=True)))
 
 
 def prepare_to_fork(anvil: Anvil) -> None:
     """Switch to grpclib. A worker forks whenever it replaces a process, which is unsafe while grpcio's threads run."""
-    # A process that was forked while the I/O thread imported this module would inherit the import's lock.
+    # A process that was forked while the I/O thread imported this module would inherit the import's
+    # lock.
     importlib.import_module("anvilmq._transport.fallback")
     settings = msgspec.structs.replace(anvil.client.settings, transport="grpclib")
     if previous := anvil.use_client(Client.over_grpc(settings)):
@@ -54,7 +57,9 @@ def prepare_to_fork(anvil: Anvil) -> None:
 def find_celery(url: str) -> Any:
     """Return the Celery app that publishes to a URL. A transport has no reference to its app."""
     apps = _internals.apps()
-    return next((app for app in apps if app.configured and app.conf.broker_write_url == url), apps[0])
+    return next(
+        (app for app in apps if app.configured and app.conf.broker_write_url == url), apps[0]
+    )
 
 
 def blocking(call: Callable[[], T]) -> T:

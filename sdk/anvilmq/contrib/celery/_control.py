@@ -1,6 +1,7 @@
 """Sends `app.control` and `inspect` commands, and performs the parts that need the broker's records.
 
-The caller stores revocations and lists delayed tasks. It also replies for workers that a broadcast cannot reach.
+The caller stores revocations and lists delayed tasks. It also replies for workers that a broadcast
+cannot reach.
 """
 
 from __future__ import annotations
@@ -37,7 +38,16 @@ _UNFINISHED: Final = ("waiting", "delayed", "active")
 _UNSTARTED: Final = (states.PENDING, states.RECEIVED, states.RETRY, states.REJECTED)
 _ETA_PRIORITY: Final = 6
 """Celery reports the priority of its timer's entry, which is the same for every task."""
-_INSPECTIONS: Final = ("ping", "active", "reserved", "scheduled", "query_task", "registered", "active_queues", "stats")
+_INSPECTIONS: Final = (
+    "ping",
+    "active",
+    "reserved",
+    "scheduled",
+    "query_task",
+    "registered",
+    "active_queues",
+    "stats",
+)
 _REVOCATIONS: Final = ("revoke", "revoke_by_stamped_headers")
 _ENDED: Final = (errors.JobNotFound, errors.JobStateConflict)
 _FULL_CONTROL: Final = ("admin", "work")
@@ -60,7 +70,9 @@ def is_authorized(celery: Any, message: Any, scopes: Sequence[str]) -> bool:
     return set(scopes) <= set(scopes_for(message.payload["method"]))
 
 
-def run(anvil: Anvil, celery: Any, command: Mapping[str, Any], request: BroadcastRequest) -> tuple[int, list[Any]]:
+def run(
+    anvil: Anvil, celery: Any, command: Mapping[str, Any], request: BroadcastRequest
+) -> tuple[int, list[Any]]:
     """Send a command. Return the cursor that precedes the workers' replies, and the replies from the broker's records."""
     method, arguments, sent = command["method"], command["arguments"], BroadcastResponse()
     has_fallback = method in (*_INSPECTIONS, *_REVOCATIONS, "shutdown")
@@ -68,19 +80,24 @@ def run(anvil: Anvil, celery: Any, command: Mapping[str, Any], request: Broadcas
     if request.scopes == ["read"] and celery.control.mailbox.serializer not in (None, "json"):
         request.scopes[:] = _FULL_CONTROL
     if method != "scheduled" and celery.conf.worker_enable_remote_control:
-        with contextlib.suppress(*(errors.Unimplemented, errors.PermissionDenied) if has_fallback else ()):
+        with contextlib.suppress(
+            *(errors.Unimplemented, errors.PermissionDenied) if has_fallback else ()
+        ):
             sent = anvil.client.call(BroadcastResponse, request).result()
     if method == "revoke":
         task_ids = [str(task_id) for task_id in maybe_list(arguments["task_id"]) or () if task_id]
         _revoke(anvil, celery, task_ids, bool(arguments.get("terminate")))
-    elif method == "revoke_by_stamped_headers" and not (sent.cursor and isinstance(celery.backend, DisabledBackend)):
+    elif method == "revoke_by_stamped_headers" and not (
+        sent.cursor and isinstance(celery.backend, DisabledBackend)
+    ):
         _revoke_stamps(anvil, celery, arguments["headers"], bool(arguments.get("terminate")))
     if not has_fallback or (method in _REVOCATIONS and "reply_to" not in command):
         return sent.cursor, []
     return sent.cursor, [
         {worker.identity.name: _reply(anvil, celery, worker, method, arguments)}
         for worker in connected_workers(anvil)
-        if _is_addressed(worker.identity.name, command) and not _is_reached(worker, sent.queue_patterns)
+        if _is_addressed(worker.identity.name, command)
+        and not _is_reached(worker, sent.queue_patterns)
     ]
 
 
@@ -96,15 +113,23 @@ def stored_state(backend: Any, task_id: str) -> str:
 
 def stamp_keys(stamps: Mapping[str, Any] | None) -> set[str]:
     """Return the IDs under which the result backend remembers that these stamps are revoked."""
-    pairs = [(name, value) for name, values in (stamps or {}).items() for value in maybe_list(values) or ()]
+    pairs = [
+        (name, value)
+        for name, values in (stamps or {}).items()
+        for value in maybe_list(values) or ()
+    ]
     return {str(uuid.uuid5(uuid.NAMESPACE_OID, ascii(pair))) for pair in pairs}
 
 
 def _revoke_stamps(anvil: Anvil, celery: Any, stamps: Any, terminate: bool) -> None:
     if isinstance(celery.backend, DisabledBackend):
-        raise NotImplementedError("revoke_by_stamped_headers needs a result backend. Set one, or revoke by task ID.")
+        raise NotImplementedError(
+            "revoke_by_stamped_headers needs a result backend. Set one, or revoke by task ID."
+        )
     # `celery control` sends a list of NAME=VALUE.
-    keys = stamp_keys(dict(item.split("=", 1) for item in stamps) if isinstance(stamps, list) else stamps)
+    keys = stamp_keys(
+        dict(item.split("=", 1) for item in stamps) if isinstance(stamps, list) else stamps
+    )
     for key in keys:
         celery.backend.mark_as_revoked(key, "revoked")
     for job in _active(anvil) if terminate else ():
@@ -126,7 +151,9 @@ def _revoke(anvil: Anvil, celery: Any, task_ids: Sequence[str], terminate: bool)
             if job.state == "active" and _may_be_running(celery, job) and not terminate:
                 running.add(job.payload["id"])
                 with contextlib.suppress(*_ENDED):  # The signal prevents the task's retries.
-                    anvil.ref(job.queue, job.name).handle(job.id).signal_sync(_messages.REVOKED_SIGNAL)
+                    anvil.ref(job.queue, job.name).handle(job.id).signal_sync(
+                        _messages.REVOKED_SIGNAL
+                    )
             else:
                 cancelled.append(job)
         _cancel(anvil, cancelled, terminate, has_lists)
@@ -141,18 +168,29 @@ def _revoke(anvil: Anvil, celery: Any, task_ids: Sequence[str], terminate: bool)
 def _find_unfinished(anvil: Anvil, task_ids: Sequence[str]) -> tuple[list[Info], bool]:
     """Return the tasks' unfinished jobs, and whether the broker accepted the IDs as a list."""
     if len(task_ids) > _messages.CONCURRENT_CALLS:
-        queues = [info.name for info in anvil.queues_sync() if any(info.counts[state] for state in _UNFINISHED)]
+        queues = [
+            info.name
+            for info in anvil.queues_sync()
+            if any(info.counts[state] for state in _UNFINISHED)
+        ]
         # A list needs one call for each queue, so it is not always cheaper.
         with contextlib.suppress(errors.Unimplemented):
             if len(queues) < len(task_ids):
-                return _list_unfinished(anvil, [jobs.JobFilter(queue=q, custom_ids=task_ids) for q in queues]), True
-    return _list_unfinished(anvil, [jobs.JobFilter(custom_id=task_id) for task_id in set(task_ids)]), False
+                return _list_unfinished(
+                    anvil, [jobs.JobFilter(queue=q, custom_ids=task_ids) for q in queues]
+                ), True
+    return _list_unfinished(
+        anvil, [jobs.JobFilter(custom_id=task_id) for task_id in set(task_ids)]
+    ), False
 
 
 def _list_unfinished(anvil: Anvil, filters: Sequence[jobs.JobFilter]) -> list[Info]:
     listed: list[Info] = []
     for start in range(0, len(filters), _messages.CONCURRENT_CALLS):
-        for lookup in [_start_listing(anvil, one) for one in filters[start : start + _messages.CONCURRENT_CALLS]]:
+        for lookup in [
+            _start_listing(anvil, one)
+            for one in filters[start : start + _messages.CONCURRENT_CALLS]
+        ]:
             listed += [job for job in lookup() if job.finished_at is None]
     return listed
 
@@ -166,7 +204,9 @@ def _cancel(anvil: Anvil, selected: Sequence[Info], terminate: bool, has_lists: 
         else:
             singles.append(jobs.CancelJobRequest(job_id=job.id, reason=reason))
     for (queue, reason), custom_ids in lists.items():
-        request = jobs.CancelJobsRequest(filter=jobs.JobFilter(queue=queue, custom_ids=custom_ids), reason=reason)
+        request = jobs.CancelJobsRequest(
+            filter=jobs.JobFilter(queue=queue, custom_ids=custom_ids), reason=reason
+        )
         while (page := anvil.client.call(jobs.CancelJobsResponse, request).result()).more:
             request.page_token = page.next_page_token
     for start in range(0, len(singles), _messages.CONCURRENT_CALLS):
@@ -190,10 +230,16 @@ def _start_listing(anvil: Anvil, job_filter: jobs.JobFilter) -> Callable[[], lis
     """Return a function that waits for Celery's jobs in all queues. The payloads of other jobs may not be decodable."""
 
     async def fetch(client: Client) -> list[Info]:
-        request = jobs.ListJobsRequest(filter=job_filter, view="JOB_VIEW_FULL", page_size=_MAX_LISTED, skip_total=True)
+        request = jobs.ListJobsRequest(
+            filter=job_filter, view="JOB_VIEW_FULL", page_size=_MAX_LISTED, skip_total=True
+        )
         listed: list[Info] = []
         async for page in all_pages(request, lambda: client.call(jobs.ListJobsResponse, request)):
-            listed += [JobInfo(job, anvil.ref(job.queue, job.name)) for job in page.jobs if b'"started":' in job.data]
+            listed += [
+                JobInfo(job, anvil.ref(job.queue, job.name))
+                for job in page.jobs
+                if b'"started":' in job.data
+            ]
         return [job for job in listed if _messages.is_message(job.payload)]
 
     return anvil.client.run(fetch).result
@@ -203,7 +249,9 @@ def connected_workers(anvil: Anvil, queue: str = "") -> Iterator[workers.Worker]
     request = workers.ListWorkersRequest(queue=queue, page_size=_MAX_LISTED)
     while True:
         page = anvil.client.call(workers.ListWorkersResponse, request).result()
-        yield from (worker for worker in page.workers if worker.session and "@" in worker.identity.name)
+        yield from (
+            worker for worker in page.workers if worker.session and "@" in worker.identity.name
+        )
         if not page.next_page_token:
             return
         request.page_token = page.next_page_token
@@ -212,23 +260,40 @@ def connected_workers(anvil: Anvil, queue: str = "") -> Iterator[workers.Worker]
 def _is_addressed(name: str, command: Mapping[str, Any]) -> bool:
     if command.get("destination"):
         return name in command["destination"]
-    return not command.get("pattern") or bool(matcher.match(name, command["pattern"], command["matcher"]))
+    return not command.get("pattern") or bool(
+        matcher.match(name, command["pattern"], command["matcher"])
+    )
 
 
-def _reply(anvil: Anvil, celery: Any, worker: workers.Worker, method: str, arguments: Mapping[str, Any]) -> object:
+def _reply(
+    anvil: Anvil, celery: Any, worker: workers.Worker, method: str, arguments: Mapping[str, Any]
+) -> object:
     queues = [queue for pool in worker.pools for queue in pool.queues]
 
     def requests(selected: Sequence[str], **options: Any) -> list[tuple[Info, dict[str, Any]]]:
-        listed = [job for queue in selected for job in anvil.queue(queue).jobs_sync(limit=_MAX_LISTED, **options)]
-        return [(job, _describe(job, worker.identity.name)) for job in listed if _messages.is_message(job.payload)]
+        listed = [
+            job
+            for queue in selected
+            for job in anvil.queue(queue).jobs_sync(limit=_MAX_LISTED, **options)
+        ]
+        return [
+            (job, _describe(job, worker.identity.name))
+            for job in listed
+            if _messages.is_message(job.payload)
+        ]
 
     match method:
         case "active" | "reserved" | "query_task":
             held = requests(queues, states=["active"], worker_id=worker.identity.worker_id)
-            labelled = [("active" if _may_be_running(celery, job) else "reserved", request) for job, request in held]
+            labelled = [
+                ("active" if _may_be_running(celery, job) else "reserved", request)
+                for job, request in held
+            ]
             if method == "query_task":
                 return {
-                    request["id"]: [state, request] for state, request in labelled if request["id"] in arguments["ids"]
+                    request["id"]: [state, request]
+                    for state, request in labelled
+                    if request["id"] in arguments["ids"]
                 }
             return [request for state, request in labelled if state == method]
         case "scheduled":
@@ -239,7 +304,9 @@ def _reply(anvil: Anvil, celery: Any, worker: workers.Worker, method: str, argum
                 for pool in other.pools
                 for q in pool.queues
             }
-            own = [queue for queue in queues if owners.get(queue, worker).identity == worker.identity]
+            own = [
+                queue for queue in queues if owners.get(queue, worker).identity == worker.identity
+            ]
             return [
                 {"eta": eta.isoformat(), "priority": _ETA_PRIORITY, "request": request}
                 for job, request in requests(own, states=["delayed"])
@@ -249,7 +316,10 @@ def _reply(anvil: Anvil, celery: Any, worker: workers.Worker, method: str, argum
             celery.loader.import_default_modules()
             return sorted(name for name in celery.tasks if not name.startswith("celery."))
         case "active_queues":
-            return [{"name": queue, "routing_key": queue, "exchange": {"name": queue}} for queue in queues]
+            return [
+                {"name": queue, "routing_key": queue, "exchange": {"name": queue}}
+                for queue in queues
+            ]
         case "stats":
             size, uptime = (
                 sum(pool.concurrency for pool in worker.pools),
@@ -257,7 +327,9 @@ def _reply(anvil: Anvil, celery: Any, worker: workers.Worker, method: str, argum
             )
             return {"pool": {"max-concurrency": size}, "total": {}, "uptime": round(uptime)}
         case "shutdown":
-            request = workers.DrainWorkerRequest(worker_id=worker.identity.worker_id, reason="control.shutdown")
+            request = workers.DrainWorkerRequest(
+                worker_id=worker.identity.worker_id, reason="control.shutdown"
+            )
             anvil.client.call(workers.DrainWorkerResponse, request).result()
     return {"ok": "pong" if method == "ping" else method}
 

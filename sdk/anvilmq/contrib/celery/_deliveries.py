@@ -63,7 +63,8 @@ class Deliveries:
 
     Attributes:
         callbacks: The consumer's callback for each of its queues.
-        parked: The deliveries that wait for a rate limit or a batch. They must not keep other tasks from the pool.
+        parked: The deliveries that wait for a rate limit or a batch. They must not keep other tasks
+            from the pool.
     """
 
     def __init__(self, consumer: Any, on_change: Callable[[], None]) -> None:
@@ -78,7 +79,9 @@ class Deliveries:
         signals.task_revoked.connect(self._on_revoked, dispatch_uid=id(self))
 
     def deliver(self, delivery: Delivery, was_started: bool) -> None:
-        if not delivery.has_ended and (ending := _requests.guarded(lambda: self._deliver(delivery, was_started))):
+        if not delivery.has_ended and (
+            ending := _requests.guarded(lambda: self._deliver(delivery, was_started))
+        ):
             delivery.end(ending)
 
     def _deliver(self, delivery: Delivery, was_started: bool) -> _requests.Ending:
@@ -89,7 +92,9 @@ class Deliveries:
             return error
         if was_started and not self.consumer.app.tasks[name].acks_late:
             return _requests.lose(self.consumer, delivery.payload)
-        if delivery.payload["id"] not in worker_state.revoked and (wait_s := self._rate_delay_s(name)):
+        if delivery.payload["id"] not in worker_state.revoked and (
+            wait_s := self._rate_delay_s(name)
+        ):
             release = UncountedRelease if delivery.job.starts > _COUNTED_STARTS else Release
             return release("the task has reached its rate limit", delay=_messages.delay(wait_s))
         callback(message)
@@ -101,16 +106,21 @@ class Deliveries:
     def _rate_delay_s(self, name: str) -> float:
         """Return how long to postpone a task that would wait for its rate limit.
 
-        The delay is short, because the limit and the number of workers can change. Postponed jobs get successive
-        times, so that a large backlog does not keep the worker busy with returning it.
+        The delay is short, because the limit and the number of workers can change. Postponed jobs
+        get successive times, so that a large backlog does not keep the worker busy with returning
+        it.
         """
         if self.consumer.disable_rate_limits or not (bucket := self.consumer.task_buckets[name]):
             return 0
-        if (wait_s := bucket.expected_time() + len(bucket.contents) / bucket.fill_rate) <= _MAX_RATE_WAIT_S:
+        if (
+            wait_s := bucket.expected_time() + len(bucket.contents) / bucket.fill_rate
+        ) <= _MAX_RATE_WAIT_S:
             return 0
         now, key = time.monotonic(), (name, bucket.fill_rate)
         gap_s = 1 / max(bucket.fill_rate, _messages.RETURNS_PER_S)
-        self._next_return[key] = max(now + min(wait_s, _messages.POSTPONE_S), self._next_return.get(key, 0) + gap_s)
+        self._next_return[key] = max(
+            now + min(wait_s, _messages.POSTPONE_S), self._next_return.get(key, 0) + gap_s
+        )
         return self._next_return[key] - now
 
     def capacity(self, concurrency: int) -> int:
@@ -120,7 +130,11 @@ class Deliveries:
         return min(concurrency, _internals.ready_processes(self.consumer.pool, self._finished))
 
     def forget_exited_processes(self) -> None:
-        for pid in self._finished.keys() - _internals.process_ids(self.consumer.pool) if self._finished else ():
+        for pid in (
+            self._finished.keys() - _internals.process_ids(self.consumer.pool)
+            if self._finished
+            else ()
+        ):
             del self._finished[pid]
 
     def unpark(self, delivery: Delivery) -> None:
@@ -138,7 +152,10 @@ class Deliveries:
         else:
             delivery.request = request
             if isinstance(
-                outcome := _requests.guarded(lambda: _requests.check_revoked(delivery.job, request)), Exception
+                outcome := _requests.guarded(
+                    lambda: _requests.check_revoked(delivery.job, request)
+                ),
+                Exception,
             ):
                 delivery.end(outcome)
             resolve(delivery.due, None)
@@ -149,7 +166,8 @@ class Deliveries:
                 self._finished[delivery.request.worker_pid] += 1
             delivery.end(ending)
 
-        # The handler ends a delivery before it reads this flag, so it never mistakes a running task for an unstarted one.
+        # The handler ends a delivery before it reads this flag, so it never mistakes a running task
+        # for an unstarted one.
         delivery.is_in_pool = True
         if delivery.has_ended:
             delivery.is_in_pool = False
@@ -160,7 +178,8 @@ class Deliveries:
     def flush(self) -> None:
         """Replace the prefork pool's `flush`, which Celery calls when its consumer stops.
 
-        The original forgets each task whose acceptance it has not yet read, although a process may be running it.
+        The original forgets each task whose acceptance it has not yet read, although a process may
+        be running it.
         """
         self.take_back(keep=_internals.discard_unsent(self.consumer.pool))
         _internals.finish_sending(self.consumer.pool)
@@ -173,7 +192,11 @@ class Deliveries:
                 delivery.end(Release("the pool stopped before the task started"))
 
     def in_pool(self) -> list[Delivery]:
-        return [delivery for delivery in list(self.by_tag.values()) if delivery.is_in_pool and not delivery.has_ended]
+        return [
+            delivery
+            for delivery in list(self.by_tag.values())
+            if delivery.is_in_pool and not delivery.has_ended
+        ]
 
     def interrupt(self, delivery: Delivery) -> None:
         with contextlib.suppress(NotImplementedError):  # Threads cannot be stopped.
@@ -181,12 +204,18 @@ class Deliveries:
                 return
             if delivery.job.cause == "cancel_requested":
                 delivery.request.terminate(self.consumer.pool)
-            elif delivery.request.time_start:  # `cancel` would overwrite the state of the task's next run.
+            elif (
+                delivery.request.time_start
+            ):  # `cancel` would overwrite the state of the task's next run.
                 self.consumer.pool.terminate_job(delivery.request.worker_pid, signal.SIGTERM)
                 _internals.mark_cancelled(delivery.request)
                 worker_state.task_ready(delivery.request)
                 delivery.end(Release("the task was interrupted"))
 
     def _on_revoked(self, request: Any, expired: bool, **_: object) -> None:
-        if (delivery := self.by_tag.get((request.properties or {}).get("delivery_tag", ""))) is not None:
-            delivery.end(Fail("the task has expired") if expired else Revoked("the task was revoked"))
+        if (
+            delivery := self.by_tag.get((request.properties or {}).get("delivery_tag", ""))
+        ) is not None:
+            delivery.end(
+                Fail("the task has expired") if expired else Revoked("the task was revoked")
+            )

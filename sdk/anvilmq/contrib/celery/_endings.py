@@ -40,18 +40,24 @@ def watch(anvil: Anvil, queues: Collection[str], stopped: threading.Event) -> No
         stopped.wait(_POLL_S)
 
 
-def _report(anvil: Anvil, queue: str, since_ms: int, seen: frozenset[str]) -> tuple[int, frozenset[str]]:
+def _report(
+    anvil: Anvil, queue: str, since_ms: int, seen: frozenset[str]
+) -> tuple[int, frozenset[str]]:
     """Return the newest finish time and the jobs that have it, because more can finish in the same millisecond."""
     states = [types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED]
     selection = jobs.JobFilter(queue=queue, states=states, finished_after_at_ms=since_ms - 1)
     request = jobs.ListJobsRequest(
         filter=selection, by_finish_time=True, oldest_first=True, skip_total=True, page_size=1_000
     )
-    reference = anvil.ref(queue, REPORT_JOB, retain_completed="0", receipt_ttl="24h", **_messages.POLICY)
+    reference = anvil.ref(
+        queue, REPORT_JOB, retain_completed="0", receipt_ttl="24h", **_messages.POLICY
+    )
     while True:
         page = anvil.client.call(jobs.ListJobsResponse, request).result()
         specs = [
-            reference.spec(job.job_id, idempotency_key=f"{job.job_id}:{job.finished_at_ms}", lifo=True)
+            reference.spec(
+                job.job_id, idempotency_key=f"{job.job_id}:{job.finished_at_ms}", lifo=True
+            )
             for job in page.jobs
             # The worker has already reported the failures that it marked as final.
             if job.finish_reason != types.FINISH_REASON_NON_RETRYABLE and job.name != REPORT_JOB

@@ -1,7 +1,8 @@
 """The job handler, which waits while Celery runs a task and then settles the job with the task's outcome.
 
-Celery acknowledges a task just before it runs, so that a crash does not repeat it. The equivalent here is the payload's
-`started` flag, which is stored before the task enters the pool. A job that arrives with the flag set was cut short.
+Celery acknowledges a task just before it runs, so that a crash does not repeat it. The equivalent
+here is the payload's `started` flag, which is stored before the task enters the pool. A job that
+arrives with the flag set was cut short.
 """
 
 from __future__ import annotations
@@ -56,10 +57,14 @@ class Handler:
             return None
         try:
             if not _messages.is_message(payload):
-                is_requeued = await _schedules.must_wait_for_later_ticks(self._anvil, self._celery, job, payload)
+                is_requeued = await _schedules.must_wait_for_later_ticks(
+                    self._anvil, self._celery, job, payload
+                )
                 payload = await self._ask(lambda: self._call_task(job, payload, is_requeued))
         except Fail as error:  # Celery never sees this job, so it logs nothing.
-            _log.error("task_not_called: %s, job %s: %s", job.name, job.id, error, exc_info=error.__cause__)
+            _log.error(
+                "task_not_called: %s, job %s: %s", job.name, job.id, error, exc_info=error.__cause__
+            )
             raise
         if not payload:
             return "not run by this job"
@@ -75,7 +80,8 @@ class Handler:
         was_started = payload["started"]
         if job.starts > 1:
             for earlier in [other for other in self._running if other.job.id == job.id]:
-                # The task has outlived its lease in this worker. Its outcome is better than a false failure.
+                # The task has outlived its lease in this worker. Its outcome is better than a false
+                # failure.
                 if was_started and not earlier.request.task.acks_late:
                     return await self._conclude(job, earlier, await asyncio.shield(earlier.ending))
             was_started |= await self._review_earlier_starts(job, payload)
@@ -102,7 +108,9 @@ class Handler:
             worker_state.revoked.discard(payload["id"])
         elif any(item.name == _messages.REVOKED_SIGNAL for item in stored.checkpoints):
             worker_state.revoked.add(payload["id"])
-        job_id, start = payload.get("ended", ("", 0))  # A redriven dead letter has the payload of another job.
+        job_id, start = payload.get(
+            "ended", ("", 0)
+        )  # A redriven dead letter has the payload of another job.
         return bool(job_id == job.id and stored.starts_before_retry < start)
 
     async def _supervise(self, delivery: Delivery) -> Ending:
@@ -123,9 +131,14 @@ class Handler:
                     asyncio.get_running_loop().call_later(_COMMAND_WAIT_S, self.inbox.post, stop)
 
     def _must_stop(self, delivery: Delivery) -> bool:
-        if delivery.job.cause == "lease_lost":  # Without `acks_late`, no other worker may run the task.
+        if (
+            delivery.job.cause == "lease_lost"
+        ):  # Without `acks_late`, no other worker may run the task.
             return bool(delivery.request.task.acks_late)
-        return delivery.job.cause != "shutdown" and embedding.interrupt_reason(delivery.job) != "revoked"
+        return (
+            delivery.job.cause != "shutdown"
+            and embedding.interrupt_reason(delivery.job) != "revoked"
+        )
 
     async def _start(self, delivery: Delivery) -> None:
         await delivery.due
@@ -138,7 +151,9 @@ class Handler:
         try:
             if not delivery.request.task.acks_late:
                 await embedding.replace_payload(delivery.job, {**delivery.payload, "started": True})
-            elif self.keeper and self.keeper.was_paused:  # The write fails if the lease has expired in the meantime.
+            elif (
+                self.keeper and self.keeper.was_paused
+            ):  # The write fails if the lease has expired in the meantime.
                 await embedding.replace_payload(delivery.job, delivery.payload)
         except errors.AnvilError as error:
             delivery.end(Release(f"the task's start was not stored: {error}", delay="10s"))
@@ -150,7 +165,9 @@ class Handler:
         self._line.append(delivery)
         try:
             while not delivery.has_ended:
-                if self._line.index(delivery) < self._deliveries.capacity(self.concurrency) - len(self._running):
+                if self._line.index(delivery) < self._deliveries.capacity(self.concurrency) - len(
+                    self._running
+                ):
                     return
                 await asyncio.wait([delivery.ending], timeout=0.01)
         finally:
@@ -159,12 +176,18 @@ class Handler:
     async def _conclude(self, job: Job, delivery: Delivery, ending: Ending) -> Ending:
         """Update the payload for any later delivery. The outcome must be reported even if that fails."""
         if (due_s := _publishing.retries().pop(delivery.message.delivery_tag)) is not None:
-            retry, cause = Retry(after=_messages.delay(self._until_s(due_s))), getattr(ending, "exc", ending)
+            retry, cause = (
+                Retry(after=_messages.delay(self._until_s(due_s))),
+                getattr(ending, "exc", ending),
+            )
             retry.__cause__ = cause if isinstance(cause, BaseException) else None
             return retry
-        if isinstance(ending, exceptions.Retry | exceptions.Ignore):  # A retry may continue as another job.
+        if isinstance(
+            ending, exceptions.Retry | exceptions.Ignore
+        ):  # A retry may continue as another job.
             return "RETRY" if isinstance(ending, exceptions.Retry) else "IGNORED"
-        # `ended` lets a later delivery tell a manual retry from an outcome that never reached the broker.
+        # `ended` lets a later delivery tell a manual retry from an outcome that never reached the
+        # broker.
         ended = {**delivery.payload, "started": False, "ended": [job.id, job.starts]}
         with contextlib.suppress(errors.AnvilError):
             if isinstance(ending, Revoked):
@@ -192,16 +215,23 @@ class Handler:
     def _call_task(self, job: Job, payload: Any, is_requeued: bool) -> Payload | None:
         """Call the task for a job from a scheduler or another client. Return the message if this job should run it."""
         running = _publishing.Running(_publishing.describe(job), None)
-        running.job["is_last"] |= is_requeued  # The message then becomes a new job, at the back of the queue.
+        running.job["is_last"] |= (
+            is_requeued  # The message then becomes a new job, at the back of the queue.
+        )
         token = _publishing.CALLING.set(running)
         try:
             match payload:
                 case {_schedules.ENTRY: str(name)}:
                     _schedules.call(self._celery, job, name, payload.get(_schedules.CALL))
-                case None | dict() if job.name in self._celery.tasks and (payload or {}).keys() <= {"args", "kwargs"}:
+                case None | dict() if job.name in self._celery.tasks and (payload or {}).keys() <= {
+                    "args",
+                    "kwargs",
+                }:
                     self._celery.tasks[job.name].apply_async(**payload or {}, queue=job.queue)
                 case _:
-                    raise Fail('the job must be named after a task, with a payload like {"args": [], "kwargs": {}}')
+                    raise Fail(
+                        'the job must be named after a task, with a payload like {"args": [], "kwargs": {}}'
+                    )
         except TypeError as error:
             raise Fail("the arguments do not match the task") from error
         finally:

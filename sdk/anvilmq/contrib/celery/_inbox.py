@@ -56,4 +56,6 @@ class Inbox:
 def resolve(future: asyncio.Future[Any], value: object) -> None:
     """Set a result from any thread, unless the future already has one."""
     with contextlib.suppress(RuntimeError):  # The loop has closed.
-        future.get_loop().call_soon_threadsafe(lambda: None if future.done() else future.set_result(value))
+        future.get_loop().call_soon_threadsafe(
+            lambda: None if future.done() else future.set_result(value)
+        )

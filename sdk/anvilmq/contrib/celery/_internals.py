@@ -55,7 +55,9 @@ _OF_PREFORK_POOL: Final = (
 
 def changed_names() -> Iterator[str]:
     """Yield an error for each function or class attribute that Celery no longer has."""
-    return (_changed(path) for path, parameters in _NAMES.items() if not _has(path, parameters.split()))
+    return (
+        _changed(path) for path, parameters in _NAMES.items() if not _has(path, parameters.split())
+    )
 
 
 def changed_in_pool(consumer: Any) -> Iterator[str]:
@@ -64,7 +66,10 @@ def changed_in_pool(consumer: Any) -> Iterator[str]:
     paths = ["_pool.size"] if pool.is_green else []
     if has_pipes(consumer):
         paths = [f"_pool.{name}" for name in _OF_PREFORK_POOL]
-        if not all(hasattr(process, "inqW_fd") for process in getattr(getattr(pool, "_pool", None), "_pool", ())):
+        if not all(
+            hasattr(process, "inqW_fd")
+            for process in getattr(getattr(pool, "_pool", None), "_pool", ())
+        ):
             yield _changed("the attribute inqW_fd of the pool's processes")
     for path in paths:
         try:
@@ -109,7 +114,9 @@ def ready_processes(pool: Any, finished: Mapping[int, int]) -> int:
     if (inner := pool._pool) is None:  # The pool has stopped.
         return 0
     limit = inner._maxtasksperchild or math.inf
-    return sum(finished.get(process.pid, 0) < limit for process in list(inner._fileno_to_inq.values()))
+    return sum(
+        finished.get(process.pid, 0) < limit for process in list(inner._fileno_to_inq.values())
+    )
 
 
 def process_ids(pool: Any) -> set[int]:
@@ -132,7 +139,11 @@ def finish_sending(pool: Any) -> None:
     """
     for task in list(pool._pool._cache.values()) if pool._pool else ():
         writer, process = asynpool._get_job_writer(task), task._write_to
-        while writer in pool._pool._active_writers and process.is_alive() and worker_state.should_terminate is None:
+        while (
+            writer in pool._pool._active_writers
+            and process.is_alive()
+            and worker_state.should_terminate is None
+        ):
             if asynpool._select(writers={process.inqW_fd}, timeout=0.5)[1]:
                 next(writer, None)
 

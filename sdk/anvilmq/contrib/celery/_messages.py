@@ -41,7 +41,12 @@ def to_payload(message: Mapping[str, Any]) -> Payload:
             body = dict(zip(_BODY, msgspec.json.decode(message["body"]), strict=True))
     envelope = json.dumps({key: value for key, value in message.items() if key != "body"})
     try:
-        return {**body, "id": message["headers"]["id"], "started": False, "message": msgspec.json.decode(envelope)}
+        return {
+            **body,
+            "id": message["headers"]["id"],
+            "started": False,
+            "message": msgspec.json.decode(envelope),
+        }
     except (msgspec.DecodeError, ValueError):
         return {**body, "id": message["headers"]["id"], "started": False, "message": envelope}
 
@@ -56,7 +61,9 @@ def to_message(payload: Payload, accept: object = None, *, redelivered: bool = F
     envelope = json.loads(stored if isinstance(stored, str) else msgspec.json.encode(stored))
     is_encoded = "body" in payload
     return kombu.Message(
-        base64.b64decode(payload["body"]) if is_encoded else msgspec.json.encode([payload[key] for key in _BODY]),
+        base64.b64decode(payload["body"])
+        if is_encoded
+        else msgspec.json.encode([payload[key] for key in _BODY]),
         content_type=envelope["content-type"],
         content_encoding=envelope["content-encoding"],
         headers=envelope["headers"],
@@ -67,7 +74,11 @@ def to_message(payload: Payload, accept: object = None, *, redelivered: bool = F
 
 
 def eta(celery: Any, headers: Mapping[str, Any]) -> datetime | None:
-    return maybe_make_aware(maybe_iso8601(headers["eta"]), celery.timezone) if headers.get("eta") else None
+    return (
+        maybe_make_aware(maybe_iso8601(headers["eta"]), celery.timezone)
+        if headers.get("eta")
+        else None
+    )
 
 
 def delay(seconds: float) -> timedelta:

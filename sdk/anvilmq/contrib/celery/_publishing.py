@@ -63,9 +63,15 @@ class Running:
     request: Any
     successor: Payload | None = None
 
-    def is_continued_by(self, headers: Mapping[str, Any], queue: str, priority: int, group: str | None) -> bool:
+    def is_continued_by(
+        self, headers: Mapping[str, Any], queue: str, priority: int, group: str | None
+    ) -> bool:
         job, own = self.job, self.request
-        if job["is_last"] or (headers["task"], queue, priority) != (job["name"], job["queue"], job["priority"]):
+        if job["is_last"] or (headers["task"], queue, priority) != (
+            job["name"],
+            job["queue"],
+            job["priority"],
+        ):
             return False
         is_next = own is None or (headers["id"] == own.id and headers["retries"] > own.retries)
         return is_next and group in (None, job["group_id"])
@@ -83,7 +89,10 @@ CALLING: ContextVar[Running | None] = ContextVar("anvilmq_celery_calling", defau
 
 
 def describe(job: Job) -> dict[str, Any]:
-    fields = {name: getattr(job, name) for name in ("id", "name", "queue", "priority", "group_id", "is_last")}
+    fields = {
+        name: getattr(job, name)
+        for name in ("id", "name", "queue", "priority", "group_id", "is_last")
+    }
     return fields | {"token": embedding.lease_token(job)}
 
 
@@ -92,10 +101,14 @@ def running_job() -> Running | None:
     request = current_task.request if current_task else None
     job = (getattr(request, "properties", None) or {}).get(LEASE)
     # A process that was spawned instead of forked lacks the pipe, so its retries become new jobs.
-    return CALLING.get() or (Running(job, request) if job and retries.cache_info().currsize else None)
+    return CALLING.get() or (
+        Running(job, request) if job and retries.cache_info().currsize else None
+    )
 
 
-def publish(anvil: Anvil, celery: Any, queue: str, message: Mapping[str, Any], running: Running | None) -> None:
+def publish(
+    anvil: Anvil, celery: Any, queue: str, message: Mapping[str, Any], running: Running | None
+) -> None:
     headers, payload = message["headers"], _messages.to_payload(message)
     priority = _messages.priority(celery, queue, message["properties"].get("priority"))
     group = None if (key := headers.get(_messages.GROUP_HEADER)) is None else str(key)

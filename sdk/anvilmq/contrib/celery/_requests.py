@@ -51,16 +51,29 @@ def observe(request: Any, end: Callable[[Ending], None]) -> None:
         return None if is_hidden else str(text).encode(errors="replace").decode()
 
     def failed(info: Any, *args: Any, **options: Any) -> Ending:
-        error = info.exception.exc if isinstance(info.exception, ExceptionWithTraceback) else info.exception
+        error = (
+            info.exception.exc
+            if isinstance(info.exception, ExceptionWithTraceback)
+            else info.exception
+        )
         if _internals.is_cancelled_or_revoked(request):
             return Release("the task was interrupted")
         if not isinstance(error, Exception) or isinstance(error, MemoryError):
-            info = _exception_info(error := exceptions.WorkerLostError(f"the task raised {error!r}"))
-        is_stopping = worker_state.should_terminate is not None or worker_state.should_stop is not None
+            info = _exception_info(
+                error := exceptions.WorkerLostError(f"the task raised {error!r}")
+            )
+        is_stopping = (
+            worker_state.should_terminate is not None or worker_state.should_stop is not None
+        )
         if is_stopping and request.task.acks_late and isinstance(error, exceptions.WorkerLostError):
             return Release("the worker's shutdown ended the task's process")
         on_failure(info, *args, **options)
-        if isinstance(error, exceptions.Reject) and not is_requeued and request.store_errors and not _is_ready(request):
+        if (
+            isinstance(error, exceptions.Reject)
+            and not is_requeued
+            and request.store_errors
+            and not _is_ready(request)
+        ):
             _store_failure(request, error)
         if error.__traceback__ is None and error.__cause__ is None:
             error.add_note(info.traceback)
@@ -70,7 +83,11 @@ def observe(request: Any, end: Callable[[Ending], None]) -> None:
         if soft:
             on_timeout(soft, timeout)
         else:
-            end(guarded(lambda: on_timeout(soft, timeout) or fail(exceptions.TimeLimitExceeded(timeout))))
+            end(
+                guarded(
+                    lambda: on_timeout(soft, timeout) or fail(exceptions.TimeLimitExceeded(timeout))
+                )
+            )
 
     request.on_success = lambda *args, **options: end(guarded(lambda: succeeded(*args, **options)))
     request.on_failure = lambda *args, **options: end(guarded(lambda: failed(*args, **options)))
@@ -96,7 +113,11 @@ def trace_in_thread(trace: Callable[..., Any], *args: Any, **options: Any) -> An
     try:
         return trace(*args, **options)
     except Exception as error:  # noqa: BLE001 - reported as the task's failure
-        return 1, _exception_info(exceptions.WorkerLostError(f"the outcome was not stored: {error!r}")), 0
+        return (
+            1,
+            _exception_info(exceptions.WorkerLostError(f"the outcome was not stored: {error!r}")),
+            0,
+        )
 
 
 def check_revoked(job: Job, request: Any) -> bool:
@@ -116,7 +137,10 @@ def check_revoked(job: Job, request: Any) -> bool:
 
 def refuse(consumer: Any, payload: Payload, message: Any) -> Exception | None:
     """Fail a task that this worker does not know or cannot decode. Celery would leave its chord waiting."""
-    message.accept, name = prepare_accept_content(consumer.app.conf.accept_content), message.headers["task"]
+    message.accept, name = (
+        prepare_accept_content(consumer.app.conf.accept_content),
+        message.headers["task"],
+    )
     try:
         _ = consumer.app.tasks[name], message.payload
     except (exceptions.NotRegistered, ContentDisallowed, DecodeError) as error:
@@ -124,7 +148,9 @@ def refuse(consumer: Any, payload: Payload, message: Any) -> Exception | None:
         context = Context(message.headers, delivery_info=message.delivery_info)
         if isinstance(error, exceptions.NotRegistered):
             context.update(payload.get("canvas") or {})
-            signals.task_unknown.send(sender=consumer, message=message, exc=error, name=name, id=payload["id"])
+            signals.task_unknown.send(
+                sender=consumer, message=message, exc=error, name=name, id=payload["id"]
+            )
         else:
             signals.task_rejected.send(sender=consumer, message=message, exc=error)
         consumer.app.backend.mark_as_failure(payload["id"], error, request=context)
@@ -154,8 +180,12 @@ def report(consumer: Any, ended: Any) -> None:
         if stored_state(request.task.backend, request.id) in (states.SUCCESS, states.FAILURE):
             return
         if ended.state == "failed":
-            _store_failure(request, exceptions.WorkerLostError(f"the broker gave up: {ended.finish_reason}"))
-        elif ended.payload.get("revoked") != ended.id:  # Otherwise the job's own worker has announced it.
+            _store_failure(
+                request, exceptions.WorkerLostError(f"the broker gave up: {ended.finish_reason}")
+            )
+        elif (
+            ended.payload.get("revoked") != ended.id
+        ):  # Otherwise the job's own worker has announced it.
             _internals.announce_revoked(request, terminated=ended.finish_message == "terminated")
 
 
@@ -167,9 +197,13 @@ def close_database() -> None:
 
 
 def _request(consumer: Any, payload: Payload) -> Any:
-    message = _messages.to_message(payload, prepare_accept_content(consumer.app.conf.accept_content))
+    message = _messages.to_message(
+        payload, prepare_accept_content(consumer.app.conf.accept_content)
+    )
     create = symbol_by_name(consumer.app.tasks[message.headers["task"]].Request)
-    return create(message, app=consumer.app, hostname=consumer.hostname, eventer=consumer.event_dispatcher)
+    return create(
+        message, app=consumer.app, hostname=consumer.hostname, eventer=consumer.event_dispatcher
+    )
 
 
 def _is_ready(request: Any) -> bool:
@@ -178,8 +212,15 @@ def _is_ready(request: Any) -> bool:
 
 def _store_failure(request: Any, error: Exception) -> None:
     context = _internals.context(request)
-    request.task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
-    details = {"args": request.args, "kwargs": request.kwargs, "traceback": None, "einfo": _exception_info(error)}
+    request.task.backend.mark_as_failure(
+        request.id, error, request=context, store_result=request.store_errors
+    )
+    details = {
+        "args": request.args,
+        "kwargs": request.kwargs,
+        "traceback": None,
+        "einfo": _exception_info(error),
+    }
     signals.task_failure.send(sender=request.task, task_id=request.id, exception=error, **details)
 
 

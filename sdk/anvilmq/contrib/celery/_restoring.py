@@ -1,8 +1,9 @@
 """Restores a worker's own entries when the worker that stored their schedulers has gone.
 
-A worker never restores over one that is still connected. Otherwise two versions would keep replacing each other's
-timing, and a tick would be lost whenever the other version was stored at its time. A scheduler that beat has stored or
-deleted is left alone too, because beat may run before the old workers of a deployment have stopped.
+A worker never restores over one that is still connected. Otherwise two versions would keep
+replacing each other's timing, and a tick would be lost whenever the other version was stored at its
+time. A scheduler that beat has stored or deleted is left alone too, because beat may run before the
+old workers of a deployment have stopped.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ _CHECK_S: Final = 20.0
 """A worker has gone if two successive checks miss it. After a broker's restart, it reconnects within this time."""
 
 
-def watch(anvil: Anvil, celery: Any, queues: Collection[str], worker: str, stopped: threading.Event) -> None:
+def watch(
+    anvil: Anvil, celery: Any, queues: Collection[str], worker: str, stopped: threading.Event
+) -> None:
     """Check the app's schedulers periodically until `stopped` is set."""
     suspected: set[tuple[str, object]] = set()
     last_problem = ""
@@ -29,8 +32,13 @@ def watch(anvil: Anvil, celery: Any, queues: Collection[str], worker: str, stopp
         try:
             orphans = _orphans(anvil, celery)
             names = {name for name, _ in orphans & suspected}
-            if names and (restored := _schedules.declare(anvil, celery, queues, worker, only=names)):
-                _log.info("schedulers_restored: %s, because the worker that stored them has gone", ", ".join(restored))
+            if names and (
+                restored := _schedules.declare(anvil, celery, queues, worker, only=names)
+            ):
+                _log.info(
+                    "schedulers_restored: %s, because the worker that stored them has gone",
+                    ", ".join(restored),
+                )
             suspected, last_problem = orphans, ""
         except Exception as error:  # noqa: BLE001 - the app's routers can raise anything
             if type(error).__name__ != last_problem and not stopped.is_set():

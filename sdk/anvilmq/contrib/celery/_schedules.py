@@ -1,11 +1,15 @@
 """Turns `beat_schedule` into schedulers, and makes the call that `celery beat` would make for each of their jobs.
 
-No process is known to have the whole schedule. Often only beat loads it, and workers differ during a deployment. So:
+No process is known to have the whole schedule. Often only beat loads it, and workers differ during
+a deployment. So:
 
-- Beat stores each entry's call with its scheduler, which any worker can then run. Only beat deletes schedulers.
-- A worker stores just the entry's name, so an entry that is removed from the workers' code stops running.
+- Beat stores each entry's call with its scheduler, which any worker can then run. Only beat deletes
+  schedulers.
+- A worker stores just the entry's name, so an entry that is removed from the workers' code stops
+  running.
 - A worker prefers its own entry of that name, as version 0.4 does.
-- A worker also stores its ID, so that another worker can restore its own entry when that worker has gone.
+- A worker also stores its ID, so that another worker can restore its own entry when that worker has
+  gone.
 """
 
 from __future__ import annotations
@@ -63,7 +67,8 @@ class _Scheduler(beat.Scheduler):  # type: ignore[misc]
         except beat.SchedulingError as error:
             self.error = error
             raise
-        # Older versions of Celery log `result.id`, but a task's own `apply_async` can return anything.
+        # Older versions of Celery log `result.id`, but a task's own `apply_async` can return
+        # anything.
         return SimpleNamespace(id=getattr(result, "id", None))
 
 
@@ -77,7 +82,10 @@ def reason_to_keep_beat(celery: Any) -> str:
         return "the app has its own beat scheduler"
     try:
         entries = _scheduler(celery).schedule
-    except (TypeError, ValueError) as error:  # The entry may be meant for a class that only beat's --scheduler names.
+    except (
+        TypeError,
+        ValueError,
+    ) as error:  # The entry may be meant for a class that only beat's --scheduler names.
         return f"Celery's own scheduler cannot read an entry ({error})"
     unsupported = [name for name, entry in entries.items() if timing(entry.schedule) is None]
     return f"no scheduler can express the entry {unsupported[0]!r}" if unsupported else ""
@@ -88,7 +96,11 @@ _cached_reason: Final = functools.cache(reason_to_keep_beat)
 
 
 def declare(
-    anvil: Anvil, celery: Any, queues: Collection[str] | None = None, worker: str = "", only: Collection[str] = ()
+    anvil: Anvil,
+    celery: Any,
+    queues: Collection[str] | None = None,
+    worker: str = "",
+    only: Collection[str] = (),
 ) -> list[str]:
     """Store a scheduler for each of a worker's entries that is routed to its queues, or `only` for the named ones."""
     names = []
@@ -108,7 +120,9 @@ def stored_by_workers(anvil: Anvil, celery: Any) -> dict[str, tuple[str, object]
     while True:
         page = anvil.client.call(wire.ListSchedulersResponse, request).result()
         for scheduler in page.schedulers:
-            with contextlib.suppress(ValueError, LookupError, TypeError):  # Another program has stored this payload.
+            with contextlib.suppress(
+                ValueError, LookupError, TypeError
+            ):  # Another program has stored this payload.
                 job = scheduler.spec.job
                 if not scheduler.HasField("owner"):
                     stored[scheduler.name] = job.queue, json.loads(job.data)[_IN_WORKERS]
@@ -122,8 +136,15 @@ def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str]
     entries, stored, kept = _entries(celery), [], []
     for name, entry in entries.items():
         if encoded := _encode_call(celery, entry):
-            # A beat that is embedded in a worker goes with it, so other workers may restore their own versions.
-            _store(anvil, celery, name, entry, {CALL: encoded} | ({} if may_delete else {_IN_WORKERS: True}))
+            # A beat that is embedded in a worker goes with it, so other workers may restore their
+            # own versions.
+            _store(
+                anvil,
+                celery,
+                name,
+                entry,
+                {CALL: encoded} | ({} if may_delete else {_IN_WORKERS: True}),
+            )
         elif runs_in_workers(anvil, celery, entry.name):
             _store(anvil, celery, name, entry, {_IN_WORKERS: True})
         else:
@@ -132,9 +153,13 @@ def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str]
         stored.append(entry.name)
     try:
         for scheduler in anvil.schedules_sync(prefix=_prefix(celery)):
-            if scheduler.owner is None and (scheduler.name not in entries or entries[scheduler.name].name in kept):
+            if scheduler.owner is None and (
+                scheduler.name not in entries or entries[scheduler.name].name in kept
+            ):
                 # A beat without a schedule says nothing about the workers' entries.
-                is_obsolete = may_delete and bool(celery.conf.beat_schedule) and scheduler.name not in entries
+                is_obsolete = (
+                    may_delete and bool(celery.conf.beat_schedule) and scheduler.name not in entries
+                )
                 _retire(anvil, scheduler.name, is_obsolete)
     except errors.PermissionDenied as error:
         _log.warning("schedulers_not_pruned: %s. Use `anvilmq schedule rm` for unused ones", error)
@@ -143,7 +168,9 @@ def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str]
 
 def runs_in_workers(anvil: Anvil, celery: Any, name: str) -> bool:
     """Return whether an entry has a scheduler whose jobs the workers can run from their own settings."""
-    request = wire.GetSchedulerRequest(name=_prefix(celery) + _name(name, 70), include_recent_runs=True)
+    request = wire.GetSchedulerRequest(
+        name=_prefix(celery) + _name(name, 70), include_recent_runs=True
+    )
     try:
         response = anvil.client.call(wire.GetSchedulerResponse, request).result()
     except errors.NotFound:
@@ -167,7 +194,11 @@ def _retire(anvil: Anvil, name: str, is_obsolete: bool) -> None:
             _log.warning("scheduler_deleted: %s, because the app no longer schedules it here", name)
             return
     with contextlib.suppress(errors.NotFound):
-        spec = anvil.client.call(wire.GetSchedulerResponse, wire.GetSchedulerRequest(name=name)).result().scheduler.spec
+        spec = (
+            anvil.client.call(wire.GetSchedulerResponse, wire.GetSchedulerRequest(name=name))
+            .result()
+            .scheduler.spec
+        )
         if CALL in (payload := json.loads(spec.job.data or "{}")):
             spec.job.data = json.dumps({ENTRY: payload[ENTRY]}).encode()
             update = wire.UpsertSchedulerRequest(scheduler=wire.Scheduler(name=name, spec=spec))
@@ -187,9 +218,18 @@ def _entries(celery: Any) -> dict[str, Any]:
 def _route(celery: Any, entry: Any) -> dict[str, Any]:
     """Return the queue and the priority, as far as this process's settings choose them."""
     task = celery.tasks.get(entry.task)
-    options = {key: getattr(task, key) for key in ("queue", "priority") if getattr(task, key, None) is not None}
-    route = celery.amqp.router.route(options | entry.options, entry.task, entry.args, entry.kwargs, task)
-    chosen = {"queue": route["queue"].name if "queue" in route else None, "priority": route.get("priority")}
+    options = {
+        key: getattr(task, key)
+        for key in ("queue", "priority")
+        if getattr(task, key, None) is not None
+    }
+    route = celery.amqp.router.route(
+        options | entry.options, entry.task, entry.args, entry.kwargs, task
+    )
+    chosen = {
+        "queue": route["queue"].name if "queue" in route else None,
+        "priority": route.get("priority"),
+    }
     return {key: value for key, value in chosen.items() if value is not None}
 
 
@@ -197,8 +237,12 @@ def _store(anvil: Anvil, celery: Any, name: str, entry: Any, payload: dict[str, 
     route = _route(celery, entry)
     queue = route.get("queue", celery.conf.task_default_queue)
     priority = _messages.priority(celery, queue, route.get("priority"))
-    spec = anvil.ref(queue, entry.task, **_messages.POLICY).spec({ENTRY: entry.name, **payload}, priority=priority)
-    anvil.schedule_sync(name, spec, description=repr(entry.schedule)[:1_000], **timing(entry.schedule) or {})
+    spec = anvil.ref(queue, entry.task, **_messages.POLICY).spec(
+        {ENTRY: entry.name, **payload}, priority=priority
+    )
+    anvil.schedule_sync(
+        name, spec, description=repr(entry.schedule)[:1_000], **timing(entry.schedule) or {}
+    )
     for option in untranslated(celery, entry):
         _log.warning(
             "schedule_option_ignored: %s of %r. Set the transport option `schedulers` to False to run it in beat.",
@@ -215,12 +259,16 @@ def _encode_call(celery: Any, entry: Any) -> str | None:
         "options": entry.options | _route(celery, entry),
         "only_on": weekday_check(entry.schedule),
     }
-    serializer = entry.options.get("serializer") or getattr(celery.tasks.get(entry.task), "serializer", None)
+    serializer = entry.options.get("serializer") or getattr(
+        celery.tasks.get(entry.task), "serializer", None
+    )
     # The message would convert the arguments in the same way only if it is JSON too.
     exact = stored if (serializer or celery.conf.task_serializer) == "json" else stored | arguments
     with contextlib.suppress(TypeError, ValueError):
         if json.loads(json.dumps(exact)) == exact:
-            return str(json.dumps(stored | arguments)).replace("$", r"\u0024")  # The broker fills in $(run.time).
+            return str(json.dumps(stored | arguments)).replace(
+                "$", r"\u0024"
+            )  # The broker fills in $(run.time).
     return None
 
 
@@ -244,7 +292,11 @@ def call(celery: Any, job: Job, name: str, stored_call: str | None = None) -> No
             f"{_UNKNOWN} {name!r} here{reason and f', because {reason}'}. Run `celery beat` to store the current "
             f"schedule, or run: anvilmq schedule rm {job.scheduler}"
         )
-    if only_on and (job.tick_at or job.created_at).astimezone(ZoneInfo(only_on[0])).isoweekday() % 7 not in only_on[1]:
+    if (
+        only_on
+        and (job.tick_at or job.created_at).astimezone(ZoneInfo(only_on[0])).isoweekday() % 7
+        not in only_on[1]
+    ):
         return
     entry.options = {key: copy.copy(value) for key, value in entry.options.items()}
     _count_from_due_time(celery.amqp)
@@ -275,14 +327,17 @@ def _count_from_due_time(amqp: Any) -> None:
 async def must_wait_for_later_ticks(anvil: Anvil, celery: Any, job: Job, payload: Any) -> bool:
     """Return whether a tick's task must run only after the calls for the ticks that are queued behind it.
 
-    Beat would have made those calls already. That matters to an overridden `apply_async`, which may refuse a call while
-    an earlier one is queued, as celery-once does. Skipping the ticks instead would be wrong for every other override.
+    Beat would have made those calls already. That matters to an overridden `apply_async`, which may
+    refuse a call while an earlier one is queued, as celery-once does. Skipping the ticks instead
+    would be wrong for every other override.
     """
     classes = type(celery.tasks.get(job.name)).__mro__
     is_tick = job.scheduler and isinstance(payload, dict) and ENTRY in payload
     if is_tick and any("apply_async" in vars(base) for base in classes if base is not Task):
         with contextlib.suppress(errors.AnvilError):
-            response = await anvil.client.call(wire.GetSchedulerResponse, wire.GetSchedulerRequest(name=job.scheduler))
+            response = await anvil.client.call(
+                wire.GetSchedulerResponse, wire.GetSchedulerRequest(name=job.scheduler)
+            )
             return response.scheduler.last_tick_at_ms > job.created_at.timestamp() * 1_000
     return False
 
@@ -298,4 +353,8 @@ def _name(text: str, limit: int) -> str:
     """Make text valid in a scheduler's name. The hash keeps texts apart that would otherwise become equal."""
     name = re.sub(r"[^A-Za-z0-9_.-]+", "-", text)
     is_intact = name == text and len(name) <= limit
-    return name if is_intact else f"{name[: limit - 7]}-{hashlib.sha256(text.encode()).hexdigest()[:6]}"
+    return (
+        name
+        if is_intact
+        else f"{name[: limit - 7]}-{hashlib.sha256(text.encode()).hexdigest()[:6]}"
+    )

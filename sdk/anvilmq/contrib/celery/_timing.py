@@ -26,7 +26,11 @@ def timing(schedule: Any) -> TimingOptions | None:
     minutes, hours = _field(schedule.minute, 0, 59), _field(schedule.hour, 0, 23)
     cron = f"{minutes} {hours} {days} {_field(schedule.month_of_year, 1, 12)} {weekdays}"
     zone = _zone(schedule)
-    return {"cron": cron, "time_zone": zone} if _is_named(zone) and len(cron) <= _MAX_CRON_BYTES else None
+    return (
+        {"cron": cron, "time_zone": zone}
+        if _is_named(zone) and len(cron) <= _MAX_CRON_BYTES
+        else None
+    )
 
 
 def weekday_check(schedule: Any) -> list[Any] | None:
@@ -74,16 +78,23 @@ def _days(crontab: Any) -> tuple[str, str] | None:
     days, weekdays = _field(crontab.day_of_month, 1, 31), _field(crontab.day_of_week, 0, 6)
     if "*" in (days, weekdays):
         return days, weekdays
-    weeks = {number: week for number, week in enumerate(_WEEKS, start=1) if week <= crontab.day_of_month}
+    weeks = {
+        number: week for number, week in enumerate(_WEEKS, start=1) if week <= crontab.day_of_month
+    }
     if set().union(*weeks.values()) != crontab.day_of_month:
         return None
-    return "*", ",".join(f"{weekday}#{number}" for weekday in sorted(crontab.day_of_week) for number in weeks)
+    return "*", ",".join(
+        f"{weekday}#{number}" for weekday in sorted(crontab.day_of_week) for number in weeks
+    )
 
 
 def _field(values: Collection[int], low: int, high: int) -> str:
     if len(values) == high - low + 1:
         return "*"
-    runs = [[value for _, value in run] for _, run in groupby(enumerate(sorted(values)), lambda x: x[1] - x[0])]
+    runs = [
+        [value for _, value in run]
+        for _, run in groupby(enumerate(sorted(values)), lambda x: x[1] - x[0])
+    ]
     return ",".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
 
 

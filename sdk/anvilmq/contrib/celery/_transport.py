@@ -35,43 +35,60 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         super().__init__(*args, **options)
         self._cancellers: dict[str, Callable[[], object]] = {}
 
-    def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **options: Any) -> None:
+    def basic_publish(
+        self, message: dict[str, Any], exchange: str, routing_key: str, **options: Any
+    ) -> None:
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
         running = _publishing.running_job()
         try:
             _connection.blocking(lambda: self._send(message, exchange, routing_key, running))
         except errors.Unavailable as error:
-            # Applications catch this class. The SDK has already retried, so kombu must not send the message again.
+            # Applications catch this class. The SDK has already retried, so kombu must not send the
+            # message again.
             raise OperationalError(str(error)) from error
 
     def _send(self, message: dict[str, Any], exchange: str, routing_key: str, running: Any) -> None:
         anvil, celery = self.connection.anvil, self.connection.celery
         if "task" in message["headers"]:
-            is_same_broker = running and celery.conf.broker_read_url == self.connection.client.hostname
+            is_same_broker = (
+                running and celery.conf.broker_read_url == self.connection.client.hostname
+            )
             for queue in self._route(exchange, routing_key):
-                _publishing.publish(anvil, celery, queue, message, running if is_same_broker else None)
+                _publishing.publish(
+                    anvil, celery, queue, message, running if is_same_broker else None
+                )
         elif exchange == celery.conf.control_exchange + _MAILBOX:
             self._send_command(message, exchange)
         elif exchange == celery.conf.event_exchange or exchange.endswith(_MAILBOX):
             target = _decode(message).get("queue") if routing_key == "task.sent" else None
             queues = [target] if target else _broadcasts.SERVED or [celery.conf.task_default_queue]
             self._inplace_augment_message(message, exchange, routing_key)
-            _broadcasts.reporter(anvil.client).send(message["headers"].get("ticket", exchange), queues, message)
+            _broadcasts.reporter(anvil.client).send(
+                message["headers"].get("ticket", exchange), queues, message
+            )
         else:
-            raise NotImplementedError("AnvilMQ carries only Celery's tasks. Use task_protocol = 2, or anvilmq.Anvil.")
+            raise NotImplementedError(
+                "AnvilMQ carries only Celery's tasks. Use task_protocol = 2, or anvilmq.Anvil."
+            )
 
     def _route(self, exchange: str, routing_key: str) -> list[str]:
         if not exchange:
             return [routing_key]
         # The broker stores no bindings, so they come from the app's queues.
         for queue in list(self.connection.celery.amqp.queues.values()):
-            if exchange in (binding.exchange.name for binding in (queue, *queue.bindings) if binding.exchange):
+            if exchange in (
+                binding.exchange.name for binding in (queue, *queue.bindings) if binding.exchange
+            ):
                 queue(self).declare()
         if self.typeof(exchange).type == "fanout":
-            raise NotImplementedError(f"exchange {exchange!r}: broadcasts are not supported. Use one queue per worker.")
+            raise NotImplementedError(
+                f"exchange {exchange!r}: broadcasts are not supported. Use one queue per worker."
+            )
         if queues := self._lookup(exchange, routing_key):
             return sorted(queues)
-        raise LookupError(f"no queue has exchange {exchange!r} and routing key {routing_key!r}. Add it to task_queues.")
+        raise LookupError(
+            f"no queue has exchange {exchange!r} and routing key {routing_key!r}. Add it to task_queues."
+        )
 
     def _send_command(self, message: dict[str, Any], exchange: str) -> None:
         command, celery = _decode(message), self.connection.celery
@@ -81,19 +98,31 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if address := command.get("reply_to"):
             encoded = []
             for reply in replies:
-                content_type, encoding, body = serialization.dumps(reply, celery.conf.task_serializer)
-                message = self.prepare_message(body, 0, content_type, encoding, {"ticket": command["ticket"]})
+                content_type, encoding, body = serialization.dumps(
+                    reply, celery.conf.task_serializer
+                )
+                message = self.prepare_message(
+                    body, 0, content_type, encoding, {"ticket": command["ticket"]}
+                )
                 self._inplace_augment_message(message, address["exchange"], address["routing_key"])
                 encoded.append(json.dumps(message))
-            _replies[f"{address['routing_key']}.{address['exchange']}"] = (command["ticket"], cursor, encoded)
+            _replies[f"{address['routing_key']}.{address['exchange']}"] = (
+                command["ticket"],
+                cursor,
+                encoded,
+            )
 
-    def basic_consume(self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **options: Any) -> None:
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **options: Any
+    ) -> None:
         def receive_task(message: Any) -> None:
             message.channel = self
             callback(message)
 
         events, feed = self.connection.celery.conf.event_exchange, self.connection.feed
-        if queue.endswith(_MAILBOX) or any(binding.exchange == events for binding in self.state.queue_bindings(queue)):
+        if queue.endswith(_MAILBOX) or any(
+            binding.exchange == events for binding in self.state.queue_bindings(queue)
+        ):
             self._listen(queue, callback, consumer_tag)
         elif feed is not None:
             feed.subscribe(queue, receive_task)
@@ -105,7 +134,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def _listen(self, queue: str, callback: Any, tag: str) -> None:
         """Consume replies, commands or events."""
-        client, celery, inbox = self.connection.anvil.client, self.connection.celery, self.connection.inbox
+        client, celery, inbox = (
+            self.connection.anvil.client,
+            self.connection.celery,
+            self.connection.inbox,
+        )
         is_event = not queue.endswith(_MAILBOX)
         is_command = not is_event and queue not in _replies
         served = (_broadcasts.SERVED or {celery.conf.task_default_queue}) if is_command else ()
@@ -115,7 +148,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 return
             try:
                 message = self.Message(json.loads(data), channel=self)
-                if is_event and queue not in self._lookup(topic, message.delivery_info["routing_key"]):
+                if is_event and queue not in self._lookup(
+                    topic, message.delivery_info["routing_key"]
+                ):
                     return
                 if is_command and not _control.is_authorized(celery, message, scopes):
                     raise PermissionError("the sender's scopes do not allow this command")
@@ -132,9 +167,13 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 self._cancellers[tag] = lambda: None
                 return
         else:
-            topic = celery.conf.event_exchange if is_event else celery.conf.control_exchange + _MAILBOX
+            topic = (
+                celery.conf.event_exchange if is_event else celery.conf.control_exchange + _MAILBOX
+            )
             cursor = _broadcasts.current_cursor(client, topic, served)
-        self._cancellers[tag] = client.run(_broadcasts.listen, topic, served, cursor, inbox, receive).future.cancel
+        self._cancellers[tag] = client.run(
+            _broadcasts.listen, topic, served, cursor, inbox, receive
+        ).future.cancel
 
     def basic_cancel(self, consumer_tag: str) -> None:
         if cancel := self._cancellers.pop(consumer_tag, None):
@@ -170,7 +209,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return declared._replace(message_count=count)
 
     def _purge(self, queue: str) -> int:
-        if queue.endswith(_MAILBOX) or queue.startswith(f"{self.connection.celery.conf.event_queue_prefix}."):
+        if queue.endswith(_MAILBOX) or queue.startswith(
+            f"{self.connection.celery.conf.event_queue_prefix}."
+        ):
             return 0
         return _connection.blocking(lambda: _backlog.purge(self.connection.anvil, queue))
 
@@ -185,7 +226,11 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         asynchronous=True, exchange_type=frozenset(["direct", "topic", "fanout"])
     )
     feed: Any = None
-    connection_errors = (*virtual.Transport.connection_errors, errors.Unavailable, errors.DeadlineExceeded)
+    connection_errors = (
+        *virtual.Transport.connection_errors,
+        errors.Unavailable,
+        errors.DeadlineExceeded,
+    )
 
     @functools.cached_property
     def anvil(self) -> Anvil:
@@ -211,12 +256,17 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.inbox.run_one(timeout)
 
     def establish_connection(self) -> Any:
-        # Health checks call `ensure_connection`. A worker that has started, and its tasks, instead wait out an outage.
+        # Health checks call `ensure_connection`. A worker that has started, and its tasks, instead
+        # wait out an outage.
         if IS_FIRST_CONNECTION.get() or not _broadcasts.SERVED:
             timeout_s = self.client.connect_timeout or 5
-            self.anvil.client.call(GetServerInfoResponse, GetServerInfoRequest(), timeout_s=timeout_s).result()
+            self.anvil.client.call(
+                GetServerInfoResponse, GetServerInfoRequest(), timeout_s=timeout_s
+            ).result()
         return super().establish_connection()
 
 
 def _decode(message: dict[str, Any]) -> Any:
-    return serialization.loads(message["body"], message["content-type"], message["content-encoding"])
+    return serialization.loads(
+        message["body"], message["content-type"], message["content-encoding"]
+    )

@@ -58,7 +58,10 @@ class CeleryWorker:
                 f"worker_pool: {self.pool_cls!r} is not supported here. For gevent, run `celery worker -P gevent`."
             ]
             raise Unsupported("\n".join([*_checks.errors(celery, ""), *problems]))
-        flags = msgspec.structs.asdict(options) | {"hostname": self.hostname, "pool_cls": self.pool_cls}
+        flags = msgspec.structs.asdict(options) | {
+            "hostname": self.hostname,
+            "pool_cls": self.pool_cls,
+        }
         del flags["app"], flags["pool"], flags["rate_directory"]
         celery.log.already_setup = True
         signals.worker_process_init.connect(_allow_child_processes)
@@ -66,14 +69,20 @@ class CeleryWorker:
             self._worker = celery.Worker(
                 **flags, loglevel=logging.getLogger().level, quiet=True, redirect_stdouts=False
             )
-        except (_checks.Refused, exceptions.ImproperlyConfigured, exceptions.SecurityError) as error:
+        except (
+            _checks.Refused,
+            exceptions.ImproperlyConfigured,
+            exceptions.SecurityError,
+        ) as error:
             raise Unsupported(str(error).replace("error: ", "").strip()) from error
         if problems := list(_checks.errors(celery, self.pool_cls)):
             raise Unsupported("\n".join(problems))
         self._feed = self._worker.consumer.anvilmq
         self.concurrency = 1 if self.pool_cls == "solo" else self._worker.concurrency
         self.queues = [queue.name for queue in celery.amqp.queues.consume_from.values()]
-        self.anvil = _connection.connect(celery.conf.broker_read_url, celery.conf.broker_transport_options)
+        self.anvil = _connection.connect(
+            celery.conf.broker_read_url, celery.conf.broker_transport_options
+        )
         try:
             self._feed.register(self.anvil, self.queues)
         except ValueError as error:
@@ -82,16 +91,24 @@ class CeleryWorker:
     def set_up_logging(self) -> None:
         """Let the app's logging signals add to the worker's configuration, or replace it."""
         root, conf = logging.getLogger(), self.app.conf
-        details = {"loglevel": root.level, "logfile": None, "format": conf.worker_log_format, "colorize": False}
+        details = {
+            "loglevel": root.level,
+            "logfile": None,
+            "format": conf.worker_log_format,
+            "colorize": False,
+        }
         if not signals.setup_logging.send(sender=None, **details):
             signals.after_setup_logger.send(sender=None, logger=root, **details)
-            signals.after_setup_task_logger.send(sender=None, logger=logging.getLogger("celery.task"), **details)
+            signals.after_setup_task_logger.send(
+                sender=None, logger=logging.getLogger("celery.task"), **details
+            )
 
     def run(self, *, grace: str | None = None, http: str | None = None) -> int:
         """Run the worker until it is stopped, and return its exit code.
 
         Args:
-            grace: The time after which a shutdown kills the running tasks. By default, it waits for them.
+            grace: The time after which a shutdown kills the running tasks. By default, it waits for
+                them.
             http: The `host:port` on which to serve `/healthz`, `/readyz` and `/metrics`.
         """
         self.set_up_logging()
@@ -110,13 +127,20 @@ class CeleryWorker:
 
         @self.anvil.on_shutdown
         def stop() -> None:
-            signals.worker_shutting_down.send(sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0)
+            signals.worker_shutting_down.send(
+                sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0
+            )
             self._feed.kill_tasks()
             worker_state.should_stop = 0
             thread.join()
 
         prefetch = self._feed.options["prefetch"]
-        return {"queues": self.queues, "concurrency": self.concurrency, "name": self.hostname, "prefetch": prefetch}
+        return {
+            "queues": self.queues,
+            "concurrency": self.concurrency,
+            "name": self.hostname,
+            "prefetch": prefetch,
+        }
 
     def prepare_child_process(self) -> Anvil:
         """Initialize this process as Celery's pool initializes its own, and return `anvil`."""
@@ -140,7 +164,11 @@ def _find(path: str) -> Any:
     except (ModuleNotFoundError, AttributeError) as error:
         if error.name not in (*re.split("[.:]", path), path, path.partition(":")[0], "celery"):
             raise  # The app's own code is at fault, and its traceback shows where.
-        raise Unsupported(f"--app: {error}. Name the module that creates the app, as for `celery -A`.") from error
+        raise Unsupported(
+            f"--app: {error}. Name the module that creates the app, as for `celery -A`."
+        ) from error
     if not isinstance(celery, Celery):
-        raise Unsupported(f"--app: {path} is not a Celery app. Name its variable, as in shop.celery:app.")
+        raise Unsupported(
+            f"--app: {path} is not a Celery app. Name its variable, as in shop.celery:app."
+        )
     return celery

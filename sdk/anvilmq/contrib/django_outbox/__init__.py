@@ -24,7 +24,13 @@ __all__ = ["add", "add_relay"]
 A = TypeVar("A")
 
 
-def add(job: JobRef[A, Any], args: A, *, using: str = db.DEFAULT_DB_ALIAS, **options: Unpack[SpecOptions]) -> None:
+def add(
+    job: JobRef[A, Any],
+    args: A,
+    *,
+    using: str = db.DEFAULT_DB_ALIAS,
+    **options: Unpack[SpecOptions],
+) -> None:
     """Store a job in the current transaction. A relay adds it if, and only if, the transaction commits.
 
     Args:
@@ -92,22 +98,35 @@ def _find_job(key: str, using: str) -> types_pb2.JobSpec | None:
 class _Table:
     using: str
 
-    def fetch_new(self, limit: int, *, except_queues: Collection[str] = (), newest: bool = False) -> list[outbox.Row]:
+    def fetch_new(
+        self, limit: int, *, except_queues: Collection[str] = (), newest: bool = False
+    ) -> list[outbox.Row]:
         rows = _rows(self.using).filter(retry_at_ms=0).exclude(queue__in=except_queues)
         return _fetch(rows.order_by("-id" if newest else "id"), limit)
 
     def fetch_due(self, limit: int, now_ms: int) -> list[outbox.Row]:
-        return _fetch(_rows(self.using).filter(retry_at_ms__range=(1, now_ms)).order_by("retry_at_ms", "id"), limit)
+        return _fetch(
+            _rows(self.using).filter(retry_at_ms__range=(1, now_ms)).order_by("retry_at_ms", "id"),
+            limit,
+        )
 
     def find_earlier(self, rows: Sequence[outbox.Row]) -> dict[str, tuple[int, int]]:
         ids = [row.id for row in rows]
-        others = _rows(self.using).filter(id__lt=max(ids), lane__in={row.lane for row in rows}).exclude(id__in=ids)
+        others = (
+            _rows(self.using)
+            .filter(id__lt=max(ids), lane__in={row.lane for row in rows})
+            .exclude(id__in=ids)
+        )
         lanes = others.values_list("lane").annotate(Min("id"), Max("retry_at_ms"))
         return {lane: (first_id, retry_at_ms) for lane, first_id, retry_at_ms in lanes}
 
     def measure(self) -> tuple[int, int, outbox.Row | None]:
         rows = _rows(self.using)
-        return rows.count(), rows.filter(retry_at_ms__gt=0).count(), next(iter(_fetch(rows.order_by("id"), 1)), None)
+        return (
+            rows.count(),
+            rows.filter(retry_at_ms__gt=0).count(),
+            next(iter(_fetch(rows.order_by("id"), 1)), None),
+        )
 
     def delete(self, ids: Sequence[int]) -> None:
         self._change(ids, lambda rows: rows.delete())
@@ -117,7 +136,9 @@ class _Table:
 
     def _change(self, ids: Sequence[int], change: Callable[[Any], object]) -> None:
         # For a list of keys, InnoDB may scan the table and wait for the rows of open transactions.
-        batches = [[row_id] for row_id in ids] if db.connections[self.using].vendor == "mysql" else [ids]
+        batches = (
+            [[row_id] for row_id in ids] if db.connections[self.using].vendor == "mysql" else [ids]
+        )
         with transaction.atomic(self.using):
             for batch in batches:
                 change(_rows(self.using).filter(id__in=batch))

@@ -64,8 +64,11 @@ class Files:
     async def file_type(self, path: str) -> int | None:
         """Return S_IFDIR, S_IFLNK or S_IFREG for a path without following a link, or None if nothing is there."""
         if self._engine.is_podman:
-            # Podman's stat call follows links in a volume, so a link shows only in an archive of its parent directory.
-            return await self._engine.call_long_running(lambda: self._find_in_parent(PurePosixPath(path)))
+            # Podman's stat call follows links in a volume, so a link shows only in an archive of
+            # its parent directory.
+            return await self._engine.call_long_running(
+                lambda: self._find_in_parent(PurePosixPath(path))
+            )
         try:
             details = await self._engine.call(self._stat, path)
         except docker.errors.NotFound:
@@ -95,7 +98,9 @@ class Files:
         if response.status_code == 404:
             raise docker.errors.NotFound(path)
         response.raise_for_status()
-        details: dict[str, Any] = docker.utils.decode_json_header(response.headers["X-Docker-Container-Path-Stat"])
+        details: dict[str, Any] = docker.utils.decode_json_header(
+            response.headers["X-Docker-Container-Path-Stat"]
+        )
         return details
 
     async def read_end(self, path: str, size: int) -> bytes:

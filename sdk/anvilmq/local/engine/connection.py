@@ -26,9 +26,7 @@ _DOCKER_SOCKET: Final = Path("/var/run/docker.sock")
 _CALL_TIMEOUT_S: Final = 120
 _CONNECT_TIMEOUT_S: Final = 30
 _START_TIMEOUT_S: Final = 60
-_PODMAN_SERVICE: Final = (
-    'podman system service --time=0 "unix://$1/podman.sock" 2>"$1/log" & read -r _; kill $!; rm -r "$1"'
-)
+_PODMAN_SERVICE: Final = 'podman system service --time=0 "unix://$1/podman.sock" 2>"$1/log" & read -r _; kill $!; rm -r "$1"'
 """Runs Podman's service until standard input is closed, which also happens if this process is killed."""
 _REMEDY: Final = "start Docker or install Podman, or stub every pod with --stub '*=null'"
 
@@ -52,7 +50,9 @@ class Engine:
         identity: A value that is the same for each connection to this engine.
     """
 
-    def __init__(self, api: Any, address: str, version: dict[str, Any], *, is_own_service: bool) -> None:
+    def __init__(
+        self, api: Any, address: str, version: dict[str, Any], *, is_own_service: bool
+    ) -> None:
         self.api = api
         self.address = address
         self.is_podman = any("Podman" in part["Name"] for part in version.get("Components", ()))
@@ -135,24 +135,32 @@ def _open(address: _Address) -> tuple[Any, dict[str, Any]]:
     """Return an API client for an address, and the engine's version details. Raises EngineError."""
     try:
         if address.url.startswith("unix://"):
-            # Try the socket first, because the docker package leaks its own socket if it cannot connect.
+            # Try the socket first, because the docker package leaks its own socket if it cannot
+            # connect.
             with socket.socket(socket.AF_UNIX) as probe:
                 probe.settimeout(_CONNECT_TIMEOUT_S)
                 probe.connect(address.url.removeprefix("unix://"))
         api = docker.APIClient(
-            address.url, version="auto", timeout=_CONNECT_TIMEOUT_S, tls=address.tls or False, max_pool_size=256
+            address.url,
+            version="auto",
+            timeout=_CONNECT_TIMEOUT_S,
+            tls=address.tls or False,
+            max_pool_size=256,
         )
         api.timeout = _CALL_TIMEOUT_S
         return api, api.version()
     except ERRORS as error:
-        problem = f"cannot reach the container engine at {address.url}, which {address.source} selects"
+        problem = (
+            f"cannot reach the container engine at {address.url}, which {address.source} selects"
+        )
         raise EngineError(f"{problem} ({explain(error)}); {_REMEDY}") from None
 
 
 def _configured_address(requested: str | None) -> _Address | None:
     """Return the engine's address, or None if Podman's service must be started. Raises EngineError.
 
-    The `requested` address from --engine comes first, then Docker's settings, and then the default sockets.
+    The `requested` address from --engine comes first, then Docker's settings, and then the default
+    sockets.
     """
     selected = _selected_by_docker()
     if requested is not None:
@@ -178,15 +186,21 @@ def _selected_by_docker() -> _Address | None:
     """Return the address that DOCKER_HOST or the current Docker context selects, or None for the default context."""
     try:
         if settings.docker_host():
-            return _Address(settings.docker_host(), "DOCKER_HOST", docker.utils.kwargs_from_env().get("tls"))
+            return _Address(
+                settings.docker_host(), "DOCKER_HOST", docker.utils.kwargs_from_env().get("tls")
+            )
         name = settings.docker_context() or docker.context.config.get_current_context_name()
         if name == "default":
             return None
         context = docker.ContextAPI.get_context(name)
     except ERRORS as error:
-        raise EngineError(f"Docker's settings cannot be read ({explain(error)}); correct them") from None
+        raise EngineError(
+            f"Docker's settings cannot be read ({explain(error)}); correct them"
+        ) from None
     if context is None:
-        raise EngineError(f"the Docker context {name} does not exist; choose another with `docker context use`")
+        raise EngineError(
+            f"the Docker context {name} does not exist; choose another with `docker context use`"
+        )
     return _Address(context.Host, f"the Docker context {name}", context.TLSConfig)
 
 
@@ -206,7 +220,8 @@ async def _podman_service() -> AsyncIterator[_Address]:
         await _wait_for_socket(directory)
         yield _Address(url=f"unix://{directory}/podman.sock", source="the default")
     finally:
-        # A line on its standard input makes the shell script stop the service and delete the directory.
+        # A line on its standard input makes the shell script stop the service and delete the
+        # directory.
         await service.communicate(b"\n")
 
 
@@ -218,5 +233,7 @@ async def _wait_for_socket(directory: Path) -> None:
         output = " ".join(log.read_text(errors="replace").split()) if log.exists() else ""
         if "Error:" in output or asyncio.get_running_loop().time() > give_up_at:
             problem = f"Podman's service did not start ({output or 'no output'})"
-            raise EngineError(f"{problem}; start it or its machine yourself, and name its socket with --engine")
+            raise EngineError(
+                f"{problem}; start it or its machine yourself, and name its socket with --engine"
+            )
         await asyncio.sleep(0.02)

@@ -30,7 +30,8 @@ class Network(NamedTuple):
 
     Attributes:
         mode: The engine's NetworkMode.
-        files: Mounts of /etc/hosts and /etc/resolv.conf, for a mode in which the engine does not share them.
+        files: Mounts of /etc/hosts and /etc/resolv.conf, for a mode in which the engine does not
+            share them.
     """
 
     mode: str
@@ -54,10 +55,16 @@ def build(
     host = _privileges(security, pod_security) | _memory_limit(container)
     host["NetworkMode"] = network.mode
     targets = {mount.target.rstrip("/") for mount in mounts}
-    # Add any /etc/hosts and /etc/resolv.conf shared from a sidecar, unless the container mounts its own.
+    # Add any /etc/hosts and /etc/resolv.conf shared from a sidecar, unless the container mounts its
+    # own.
     network_files = [file for file in network.files if file.target not in targets]
     host["Mounts"] = [
-        {"Type": "bind", "Source": mount.source, "Target": mount.target, "ReadOnly": mount.is_read_only}
+        {
+            "Type": "bind",
+            "Source": mount.source,
+            "Target": mount.target,
+            "ReadOnly": mount.is_read_only,
+        }
         for mount in (*mounts, *network_files)
     ]
     if is_podman and host["ReadonlyRootfs"]:
@@ -87,8 +94,9 @@ def build(
 def needs_writable_root(config: Fields) -> bool:
     """Return whether this container can create files in / only if / has its owner's write bit.
 
-    The root user normally bypasses file permissions, but dropping capabilities can remove that power. The bit is of no
-    use to other users, or on a read-only file system. An empty user means root.
+    The root user normally bypasses file permissions, but dropping capabilities can remove that
+    power. The bit is of no use to other users, or on a read-only file system. An empty user means
+    root.
     """
     host = config["HostConfig"]
     is_root = config["User"].partition(":")[0] in ("", "0", "root")
@@ -114,7 +122,8 @@ def _memory_limit(container: Fields) -> dict[str, Any]:
     limit = container.get("resources", {}).get("limits", {}).get("memory")
     if limit is None:
         return {}
-    # MemorySwap is the sum of memory and swap, so equal values disable swap, as on a Kubernetes node.
+    # MemorySwap is the sum of memory and swap, so equal values disable swap, as on a Kubernetes
+    # node.
     return dict.fromkeys(("Memory", "MemorySwap"), pod_checks.amount(limit))
 
 
@@ -126,12 +135,17 @@ def _is_non_root_uid(user: str) -> bool:
 def _user(container: Fields, security: Fields, image: Image) -> str:
     """Return the `user` or `user:group` to run as. runAsUser and runAsGroup override the image's own.
 
-    Raises HandlerFailed if runAsNonRoot is set and the user is not a non-zero number. An empty user means root.
+    Raises HandlerFailed if runAsNonRoot is set and the user is not a non-zero number. An empty user
+    means root.
     """
     image_user, _, _ = image.user.partition(":")
     user = str(security.get("runAsUser", image_user))
     if security.get("runAsNonRoot") and not _is_non_root_uid(user):
-        problem = "it would run as root" if user in ("", "0") else f"its image's user {user!r} is not a number"
+        problem = (
+            "it would run as root"
+            if user in ("", "0")
+            else f"its image's user {user!r} is not a number"
+        )
         raise HandlerFailed(
             f"container {container['name']} cannot start, because it has runAsNonRoot and {problem}; "
             "set securityContext.runAsUser"

@@ -44,7 +44,8 @@ class Container:
     async def start(self, log: ContainerLog) -> None:
         """Start the container, and copy its output to `log` in the background.
 
-        If the engine refuses, this sets `start_error` instead of raising. Attaching first ensures that no line is lost.
+        If the engine refuses, this sets `start_error` instead of raising. Attaching first ensures
+        that no line is lost.
         """
         api = self._engine.api
         loop = asyncio.get_running_loop()
@@ -95,17 +96,22 @@ class Container:
     async def _poll_state(self) -> Mapping[str, Any]:
         """Return the container's state as soon as its output ends, which usually means that it has exited.
 
-        If the output stays open for the check interval, return the state anyway, which may still be running.
+        If the output stays open for the check interval, return the state anyway, which may still be
+        running.
         """
         assert self._copying_output is not None
         await asyncio.wait([self._copying_output], timeout=_STATE_CHECK_INTERVAL_S)
-        state: Mapping[str, Any] = (await self._engine.call(self._engine.api.inspect_container, self.id))["State"]
+        state: Mapping[str, Any] = (
+            await self._engine.call(self._engine.api.inspect_container, self.id)
+        )["State"]
         return state
 
     async def stop(self, grace_s: int) -> None:
         """Send the stop signal, kill the container after its grace period, and wait briefly for its last output."""
         with contextlib.suppress(docker.errors.NotFound):
-            await self._engine.call_long_running(lambda: self._engine.api.stop(self.id, timeout=grace_s))
+            await self._engine.call_long_running(
+                lambda: self._engine.api.stop(self.id, timeout=grace_s)
+            )
         if self._copying_output is not None:
             await asyncio.wait([self._copying_output], timeout=_LOG_DRAIN_AFTER_STOP_S)
 
@@ -114,16 +120,27 @@ class Container:
         details = await self._engine.call(self._engine.api.inspect_container, self.id)
         path = details["NetworkSettings"].get("SandboxKey")
         if not path:
-            raise HandlerFailed("the pod's first sidecar has no network to share; check in its log whether it exited")
-        # Joining by path does not share the sidecar's hosts and DNS files, so they must be mounted explicitly.
-        sources = {"/etc/hosts": details.get("HostsPath"), "/etc/resolv.conf": details.get("ResolvConfPath")}
-        files = [Mount(source, target, is_read_only=False) for target, source in sources.items() if source]
+            raise HandlerFailed(
+                "the pod's first sidecar has no network to share; check in its log whether it exited"
+            )
+        # Joining by path does not share the sidecar's hosts and DNS files, so they must be mounted
+        # explicitly.
+        sources = {
+            "/etc/hosts": details.get("HostsPath"),
+            "/etc/resolv.conf": details.get("ResolvConfPath"),
+        }
+        files = [
+            Mount(source, target, is_read_only=False)
+            for target, source in sources.items()
+            if source
+        ]
         return Network(f"ns:{path}", files)
 
     async def passes(self, probe: Mapping[str, Any], port: int) -> bool:
         """Run an exec or tcpSocket startup probe once, and return whether it succeeded.
 
-        A tcpSocket probe does not connect. It looks for a listener on `port` in the container's own socket tables.
+        A tcpSocket probe does not connect. It looks for a listener on `port` in the container's own
+        socket tables.
         """
         try:
             async with asyncio.timeout(max(probe.get("timeoutSeconds", 1), _MIN_PROBE_TIMEOUT_S)):
@@ -139,7 +156,9 @@ class Container:
             return False
         if exit_code in (126, 127):  # The program is not executable, or was not found.
             remedy = "use an exec probe, or stub the step"
-            raise HandlerFailed(f"a local run needs the program cat in the sidecar for a tcpSocket probe; {remedy}")
+            raise HandlerFailed(
+                f"a local run needs the program cat in the sidecar for a tcpSocket probe; {remedy}"
+            )
         return re.search(_LISTENING.format(port=port), output) is not None
 
     def _execute(self, command: Sequence[str]) -> tuple[int, str]:
@@ -153,7 +172,8 @@ class Container:
 def _whole_lines(frames: Iterable[tuple[bytes | None, bytes | None]]) -> Iterator[bytes]:
     """Merge standard output and standard error without mixing their lines, as a cluster's log does.
 
-    Each frame is a pair of stdout and stderr chunks. An unfinished line is held back until it ends or grows too long.
+    Each frame is a pair of stdout and stderr chunks. An unfinished line is held back until it ends
+    or grows too long.
     """
     unfinished = [b"", b""]
     for frame in frames:
@@ -184,7 +204,9 @@ async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterat
             await engine.call(engine.api.pause, container_id)
         except docker.errors.APIError as error:
             with contextlib.suppress(docker.errors.NotFound):
-                if (await engine.call(engine.api.inspect_container, container_id))["State"]["Running"]:
+                if (await engine.call(engine.api.inspect_container, container_id))["State"][
+                    "Running"
+                ]:
                     problem = f"a subPath cannot be mounted safely while another container runs ({explain(error)})"
                     remedy = "mount the volume with readOnly in any sidecar, and let the steps run one at a time"
                     raise HandlerFailed(f"{problem}; {remedy}") from None

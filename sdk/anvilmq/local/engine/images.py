@@ -31,7 +31,9 @@ class Images:
         note: Shows progress.
     """
 
-    def __init__(self, engine: Engine, substitutes: Mapping[str, str], note: Callable[[str], None]) -> None:
+    def __init__(
+        self, engine: Engine, substitutes: Mapping[str, str], note: Callable[[str], None]
+    ) -> None:
         self._engine = engine
         self._substitutes = substitutes
         self._note = note
@@ -62,7 +64,9 @@ class Images:
             try:
                 await self._engine.call_long_running(lambda: self._pull(name))
             except docker.errors.DockerException as error:
-                raise Unresolved(f"image {name} cannot be pulled ({explain(error)}); {remedy}") from None
+                raise Unresolved(
+                    f"image {name} cannot be pulled ({explain(error)}); {remedy}"
+                ) from None
             details = await self._inspect(name)
         if details is None:
             raise Unresolved(f"the container engine does not have the image {name}; {remedy}")

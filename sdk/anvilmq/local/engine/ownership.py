@@ -1,7 +1,8 @@
 """Marks a command's containers and volumes, and removes those of commands that were killed.
 
-Each command holds a lock on a file that is named after its ID, and labels its objects with that ID. The operating system
-frees the lock when the process dies, so a free lock proves that its owner's objects are left over.
+Each command holds a lock on a file that is named after its ID, and labels its objects with that ID.
+The operating system frees the lock when the process dies, so a free lock proves that its owner's
+objects are left over.
 """
 
 from __future__ import annotations
@@ -90,9 +91,12 @@ async def _remove_objects(engine: Engine, owner_id: str, kept_volumes: Collectio
             await remove_volume(engine, volume["Name"])
 
 
-async def remove_container(engine: Engine, container_id: str, *, may_be_running: bool = True) -> None:
+async def remove_container(
+    engine: Engine, container_id: str, *, may_be_running: bool = True
+) -> None:
     """Kill and remove a container, with the volumes that its image declares."""
-    # Kill it first, because Podman's forced removal would wait for a running container's whole grace period.
+    # Kill it first, because Podman's forced removal would wait for a running container's whole
+    # grace period.
     if may_be_running:
         with contextlib.suppress(docker.errors.APIError):
             await engine.call(engine.api.kill, container_id)

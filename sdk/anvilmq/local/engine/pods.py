@@ -56,7 +56,13 @@ class Node:
     """
 
     def __init__(
-        self, engine: Engine, owner: Owner, bundle: Bundle, options: Options, images: Images, workspaces: Workspaces
+        self,
+        engine: Engine,
+        owner: Owner,
+        bundle: Bundle,
+        options: Options,
+        images: Images,
+        workspaces: Workspaces,
     ) -> None:
         self.engine = engine
         self.owner = owner
@@ -70,7 +76,9 @@ class Node:
         self._numbers = itertools.count(1)
         self._removals: set[asyncio.Task[None]] = set()
 
-    async def run(self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None) -> None:
+    async def run(
+        self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None
+    ) -> None:
         """Run `output.pod` until it has ended, and then remove its containers in the background.
 
         Raises Unresolved, HandlerFailed, or TimeoutError after the timeout.
@@ -88,7 +96,9 @@ class Node:
         except TimeoutError:
             raise  # It is an OSError, so the next clause would report it as a failure of the engine.
         except connection.ERRORS as error:
-            raise kubelet.Unresolved(f"the container engine failed ({connection.explain(error)})") from None
+            raise kubelet.Unresolved(
+                f"the container engine failed ({connection.explain(error)})"
+            ) from None
         finally:
             self._pod_tasks.discard(task)
             self._start_removal(pod.remove())
@@ -111,37 +121,51 @@ class Node:
 
 @contextlib.asynccontextmanager
 async def open_node(
-    engine: Engine, admin: Admin, bundle: Bundle, options: Options, note: Callable[[str], None], store_id: str | None
+    engine: Engine,
+    admin: Admin,
+    bundle: Bundle,
+    options: Options,
+    note: Callable[[str], None],
+    store_id: str | None,
 ) -> AsyncIterator[Node]:
     """Yield a Node that runs pods on this engine, and remove its containers and volumes afterwards.
 
-    `note` prints progress. `store_id` is the ID of the broker's database if that is kept after the command ends. The
-    runs' workspace volumes are then kept too, so that a later command can use them. Raises EngineError.
+    `note` prints progress. `store_id` is the ID of the broker's database if that is kept after the
+    command ends. The runs' workspace volumes are then kept too, so that a later command can use
+    them. Raises EngineError.
     """
     try:
         if options.network is not None:
             await _check_network(engine, options.network)
         async with ownership.owning(engine) as owner:
             images = Images(engine, options.images, note)
-            node = Node(engine, owner, bundle, options, images, Workspaces(engine, owner, admin, store_id))
+            node = Node(
+                engine, owner, bundle, options, images, Workspaces(engine, owner, admin, store_id)
+            )
             try:
                 yield node
             finally:
                 await node.stop()
     except connection.ERRORS as error:
         remedy = "check that it is running; the next start removes any containers that are left"
-        raise EngineError(f"the container engine failed ({connection.explain(error)}); {remedy}") from None
+        raise EngineError(
+            f"the container engine failed ({connection.explain(error)}); {remedy}"
+        ) from None
 
 
 async def _check_network(engine: Engine, name: str) -> None:
     """Raise EngineError unless --network names an existing network other than the host's."""
-    not_a_bridge = "--network: a pod cannot use the host's network or a container's; name a bridge network"
+    not_a_bridge = (
+        "--network: a pod cannot use the host's network or a container's; name a bridge network"
+    )
     if name == "host" or ":" in name:  # A colon marks a mode such as container:ID.
         raise EngineError(not_a_bridge)
     try:
         details = await engine.call(engine.api.inspect_network, name)
     except docker.errors.NotFound:
-        raise EngineError(f"--network: the engine has no network named {name!r}; create it first") from None
+        raise EngineError(
+            f"--network: the engine has no network named {name!r}; create it first"
+        ) from None
     if details.get("Driver") == "host":
         raise EngineError(not_a_bridge)
 
@@ -163,7 +187,8 @@ class _Pod:
     async def run(self, workspace: Workspace | None) -> None:
         """Start the containers in order, and stop at the first that fails.
 
-        A sidecar keeps running once it is ready. Any other container must exit before the next one starts.
+        A sidecar keeps running once it is ready. Any other container must exit before the next one
+        starts.
         """
         node = self._node
         self._check_rendered_pod(has_workspace=workspace is not None)
@@ -191,22 +216,26 @@ class _Pod:
         supplied = list(self._node.options.volumes)
         if has_workspace:
             supplied.append(WORKSPACE_VOLUME)
-        problem = next(preflight.pod_problems({"spec": self._pod["spec"]}, self._node.bundle, supplied), None)
+        problem = next(
+            preflight.pod_problems({"spec": self._pod["spec"]}, self._node.bundle, supplied), None
+        )
         if problem is not None:
             raise kubelet.Unresolved(problem)
 
     async def _prepare_volumes(self, image: Image, workspace: Workspace | None) -> PodVolumes:
         """Create the pod's own volume, find or create its workspace, and fill them with their initial files."""
         node = self._node
-        own = await self._engine.call(self._engine.api.create_volume, self._name, labels=node.owner.labels)
+        own = await self._engine.call(
+            self._engine.api.create_volume, self._name, labels=node.owner.labels
+        )
         binds = [f"{self._name}:{volumes.POD_MOUNT}"]
         workspace_volume: Volume | None = None
         if workspace is not None:
             workspace_volume = await node.workspaces.provide(workspace)
             binds.append(f"{workspace_volume.name}:{volumes.WORKSPACE_MOUNT}")
             self._record_workspace(workspace, workspace_volume)
-        # The engine reads and writes a volume's files only through a container. This one never starts, so any image
-        # works.
+        # The engine reads and writes a volume's files only through a container. This one never
+        # starts, so any image works.
         config = {"Image": image.name, "Entrypoint": ["never-started"], "User": "0"}
         config_with_volumes = config | {"HostConfig": {"Binds": binds, "NetworkMode": "none"}}
         container_id = await self._create(config_with_volumes, self._name, labels={})
@@ -219,7 +248,8 @@ class _Pod:
         """Save the workspace's volume in the job's progress, so that a retry can tell whether its files still exist."""
         notes = self._output.notes
         notes.progress.workspace = volume.name
-        # The scope is the run that owns the workspace. Record it only if it is a nested run, and not the whole flow.
+        # The scope is the run that owns the workspace. Record it only if it is a nested run, and
+        # not the whole flow.
         if workspace.scope_id != workspace.flow_id:
             notes.progress.scope = workspace.scope_id
         notes.save()
@@ -229,7 +259,9 @@ class _Pod:
         labelled = {**config, "Labels": {**self._node.owner.labels, **labels}}
         # A cancelled call can still create the container, which `remove` then finds by its name.
         self._created_names.append(name)
-        created = await self._engine.call(self._engine.api.create_container_from_config, labelled, name)
+        created = await self._engine.call(
+            self._engine.api.create_container_from_config, labelled, name
+        )
         return str(created["Id"])
 
     async def _start(self, container: Fields, image: Image, pod_volumes: PodVolumes) -> Container:
@@ -242,17 +274,31 @@ class _Pod:
         node = self._node
         variables = kubelet.variables(self._pod, container, node.bundle)
         sub_path_volumes = pod_volumes.sub_path_sources(container)
-        labels = {ownership.SIDECAR_LABEL: "true"} if container.get("restartPolicy") == "Always" else {}
+        labels = (
+            {ownership.SIDECAR_LABEL: "true"} if container.get("restartPolicy") == "Always" else {}
+        )
         async with node.starting:
-            writers = [other for other in node.running if not sub_path_volumes.isdisjoint(other.writes_to)]
+            writers = [
+                other for other in node.running if not sub_path_volumes.isdisjoint(other.writes_to)
+            ]
             network = await self._choose_network(writers)
-            writers_paused = containers.paused(self._engine, writers) if writers else contextlib.nullcontext()
+            writers_paused = (
+                containers.paused(self._engine, writers) if writers else contextlib.nullcontext()
+            )
             async with writers_paused:
                 mounts = await pod_volumes.mounts(container, variables)
                 config = container_config.build(
-                    self._pod, container, image, variables, mounts, network=network, is_podman=self._engine.is_podman
+                    self._pod,
+                    container,
+                    image,
+                    variables,
+                    mounts,
+                    network=network,
+                    is_podman=self._engine.is_podman,
                 )
-                container_id = await self._create(config, f"{self._name}-{container['name']}", labels)
+                container_id = await self._create(
+                    config, f"{self._name}-{container['name']}", labels
+                )
                 if self._engine.is_podman and container_config.needs_writable_root(config):
                     # Change the mode of / from Podman's 0555 to the 0755 that it has in a cluster.
                     await Files(self._engine, container_id).upload("/", {".": Entry(0o755)})
@@ -272,14 +318,17 @@ class _Pod:
         if sidecar is None:
             return Network(self._node.options.network or "default")
         if self._engine.is_podman and sidecar in paused:
-            # Podman refuses to join a paused container, but it accepts the path of that container's namespace.
+            # Podman refuses to join a paused container, but it accepts the path of that container's
+            # namespace.
             return await sidecar.network_namespace()
         return Network(f"container:{sidecar.id}")
 
     async def _await_sidecar(self, container: Fields, started: Container) -> None:
         """Watch a sidecar for an exit, and wait until it passes any startup probe. Raises HandlerFailed."""
         if started.start_error:
-            raise HandlerFailed(f"sidecar {container['name']} could not start: {started.start_error}")
+            raise HandlerFailed(
+                f"sidecar {container['name']} could not start: {started.start_error}"
+            )
         if self._first_sidecar is None:
             self._first_sidecar = started  # The later containers join its network.
         self._sidecar_exits[asyncio.create_task(started.wait())] = container["name"]
@@ -293,7 +342,9 @@ class _Pod:
         """
         task = asyncio.create_task(work)
         try:
-            done, _ = await asyncio.wait([task, *self._sidecar_exits], return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(
+                [task, *self._sidecar_exits], return_when=asyncio.FIRST_COMPLETED
+            )
             if task in done:
                 return task.result()
             exit_task = done.pop()
@@ -303,18 +354,28 @@ class _Pod:
         finally:
             task.cancel()
 
-    async def _record_end(self, container: Fields, started: Container, state: Fields, pod_volumes: PodVolumes) -> None:
+    async def _record_end(
+        self, container: Fields, started: Container, state: Fields, pod_volumes: PodVolumes
+    ) -> None:
         """Record the exit code, the reason and the termination message of a container, as the kubelet would."""
         name = container["name"]
         log = self._output.logs[name]
         log.finish()
         if started.start_error:
-            self._output.terminated(name, state["ExitCode"], started.start_error.encode(), "StartError")
+            self._output.terminated(
+                name, state["ExitCode"], started.start_error.encode(), "StartError"
+            )
             return
         message = await pod_volumes.termination_message(container)
-        if state["ExitCode"] and not message and container.get("terminationMessagePolicy") == "FallbackToLogsOnError":
+        if (
+            state["ExitCode"]
+            and not message
+            and container.get("terminationMessagePolicy") == "FallbackToLogsOnError"
+        ):
             message = log.tail
-        self._output.terminated(name, state["ExitCode"], message, "OOMKilled" if state.get("OOMKilled") else "")
+        self._output.terminated(
+            name, state["ExitCode"], message, "OOMKilled" if state.get("OOMKilled") else ""
+        )
 
     def _mark_exited(self, container: Container) -> None:
         """Stop tracking a container that is no longer running."""
@@ -327,7 +388,9 @@ class _Pod:
         for task in self._sidecar_exits:
             task.cancel()
         loop = asyncio.get_running_loop()
-        ends_at = loop.time() + self._pod["spec"].get("terminationGracePeriodSeconds", _DEFAULT_GRACE_S)
+        ends_at = loop.time() + self._pod["spec"].get(
+            "terminationGracePeriodSeconds", _DEFAULT_GRACE_S
+        )
         for container in reversed(self._running.copy()):
             # A cancelled call may still be starting the container, so let it finish first.
             await self._engine.wait_for_pending_calls()
@@ -342,7 +405,9 @@ class _Pod:
             # A cancelled call may still be creating a container, so let it finish first.
             await self._engine.wait_for_pending_calls()
             for name in reversed(self._created_names):
-                await ownership.remove_container(self._engine, name, may_be_running=bool(self._running))
+                await ownership.remove_container(
+                    self._engine, name, may_be_running=bool(self._running)
+                )
             await ownership.remove_volume(self._engine, self._name)
         self._node.running.difference_update(self._running)
 

@@ -20,7 +20,9 @@ def podman_socket() -> Path:
     """Return the path at which Podman's service listens for this user."""
     if os.geteuid() == 0:
         return Path("/run/podman/podman.sock")
-    return Path(os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.geteuid()}", "podman/podman.sock")
+    return Path(
+        os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.geteuid()}", "podman/podman.sock"
+    )
 
 
 def state_directory() -> Path:

@@ -34,7 +34,8 @@ class _Directory(NamedTuple):
 
     Attributes:
         source: Its path on the engine's machine.
-        api_path: Its path for the engine's file API, or None for a directory that the user supplied on this machine.
+        api_path: Its path for the engine's file API, or None for a directory that the user supplied
+            on this machine.
         new_subdirectory: The mode and the group of a directory that a subPath creates.
     """
 
@@ -48,8 +49,8 @@ class PodVolumes:
     """The volumes of one pod.
 
     Args:
-        files: Reads and writes files through a helper container, which mounts the pod's own engine volume at POD_MOUNT
-            and the run's workspace at WORKSPACE_MOUNT.
+        files: Reads and writes files through a helper container, which mounts the pod's own engine
+            volume at POD_MOUNT and the run's workspace at WORKSPACE_MOUNT.
         path: The directory of the pod's own engine volume on the engine's machine.
     """
 
@@ -61,10 +62,13 @@ class PodVolumes:
         self._fs_group: int | None = pod["spec"].get("securityContext", {}).get("fsGroup")
         self._directories: dict[str, _Directory] = {}
 
-    async def prepare(self, bundle: Bundle, workspace: Volume | None, host_volumes: Mapping[str, Path]) -> None:
+    async def prepare(
+        self, bundle: Bundle, workspace: Volume | None, host_volumes: Mapping[str, Path]
+    ) -> None:
         """Create the pod's volumes, and an empty termination message file for each container. Raises Unresolved.
 
-        `host_volumes` maps the names of volumes to the directories that the user has supplied for them.
+        `host_volumes` maps the names of volumes to the directories that the user has supplied for
+        them.
         """
         # Other users of the engine's machine must not reach the Secrets below this directory.
         entries = {"pod": Entry(0o700), "pod/volumes": Entry(0o755), "pod/messages": Entry(0o755)}
@@ -86,10 +90,13 @@ class PodVolumes:
                 entries |= self._add_own_volume(name, kubelet.files(volume, self._pod, bundle))
         await self._files.upload(POD_MOUNT, entries)
 
-    def _add_own_volume(self, name: str, files: Mapping[str, kubelet.File] | None) -> dict[str, Entry]:
+    def _add_own_volume(
+        self, name: str, files: Mapping[str, kubelet.File] | None
+    ) -> dict[str, Entry]:
         """Register a directory inside the pod's own engine volume, and return the entries to upload for it.
 
-        `files` holds the read-only contents of a Secret, ConfigMap or downward API volume. None means an emptyDir.
+        `files` holds the read-only contents of a Secret, ConfigMap or downward API volume. None
+        means an emptyDir.
         """
         path = f"pod/volumes/{name}"
         top = self._directory_entry(0o777 if files is None else 0o755)
@@ -119,7 +126,8 @@ class PodVolumes:
         source = f"{workspace.path}/{WORKSPACE_FILES}"
         self._directories[WORKSPACE_VOLUME] = _Directory(source, api_path, top)
         async with workspace.preparing:
-            # `groups` has the fsGroup of each earlier pod that used this workspace, with None for a pod that had none.
+            # `groups` has the fsGroup of each earlier pod that used this workspace, with None for a
+            # pod that had none.
             other_groups = workspace.groups - {self._fs_group}
             if self._fs_group is not None and other_groups:
                 self._notes.warn(
@@ -127,8 +135,8 @@ class PodVolumes:
                     "run cannot; use the same fsGroup in every step"
                 )
             if self._fs_group not in workspace.groups:
-                # The upload creates the top directory, or resets its group and mode. A pod without an fsGroup must not
-                # reset an existing one.
+                # The upload creates the top directory, or resets its group and mode. A pod without
+                # an fsGroup must not reset an existing one.
                 if self._fs_group is not None or await self._file_type(source, api_path) is None:
                     await self._files.upload(WORKSPACE_MOUNT, {WORKSPACE_FILES: top})
                 workspace.groups.add(self._fs_group)
@@ -140,7 +148,8 @@ class PodVolumes:
     def sub_path_sources(self, container: Fields) -> set[str]:
         """Return the paths, on the engine's machine, of the changeable volumes that a container mounts with a subPath.
 
-        A readOnly mount counts too, because another container may be able to write to the same volume.
+        A readOnly mount counts too, because another container may be able to write to the same
+        volume.
         """
         sources = set()
         for mount in container["volumeMounts"]:
@@ -162,7 +171,11 @@ class PodVolumes:
     async def mounts(self, container: Fields, variables: Mapping[str, str]) -> list[Mount]:
         """Return a container's mounts, and create the directory of each subPath. Raises HandlerFailed."""
         message_path = container.get("terminationMessagePath") or "/dev/termination-log"
-        mounts = [Mount(f"{self._path}/pod/messages/{container['name']}", message_path, is_read_only=False)]
+        mounts = [
+            Mount(
+                f"{self._path}/pod/messages/{container['name']}", message_path, is_read_only=False
+            )
+        ]
         for mount in container["volumeMounts"]:
             directory = self._directories[mount["name"]]
             parts = _sub_path(container, mount, variables)
@@ -172,10 +185,13 @@ class PodVolumes:
             mounts.append(Mount("/".join((directory.source, *parts)), target, is_read_only))
         return mounts
 
-    async def _prepare_sub_path(self, directory: _Directory, parts: tuple[str, ...], container: Fields) -> None:
+    async def _prepare_sub_path(
+        self, directory: _Directory, parts: tuple[str, ...], container: Fields
+    ) -> None:
         """Create the missing directories of a subPath. Raises HandlerFailed if a part is a link or a parent is a file.
 
-        Links are refused because the engine would follow them on its own machine, outside the volume.
+        Links are refused because the engine would follow them on its own machine, outside the
+        volume.
         """
         for count in range(1, len(parts) + 1):
             relative = "/".join(parts[:count])
@@ -186,16 +202,22 @@ class PodVolumes:
                 problem = f"{relative!r} is not a directory"
             else:
                 continue
-            raise HandlerFailed(f"container {container['name']} cannot mount its subPath, because {problem}")
+            raise HandlerFailed(
+                f"container {container['name']} cannot mount its subPath, because {problem}"
+            )
 
     async def _create_if_missing(self, directory: _Directory, relative: str) -> int:
         """Create a directory at a path in a volume if nothing is there, and return the path's file type."""
-        if directory.api_path is None:  # The user supplied this directory, so it is on this machine.
+        if (
+            directory.api_path is None
+        ):  # The user supplied this directory, so it is on this machine.
             path = Path(directory.source, relative)
             if not (path.is_symlink() or path.exists()):  # noqa: ASYNC240 - these calls are brief
                 path.mkdir()  # noqa: ASYNC240
             return stat.S_IFMT(path.lstat().st_mode)  # noqa: ASYNC240
-        file_type = await self._file_type(f"{directory.source}/{relative}", f"{directory.api_path}/{relative}")
+        file_type = await self._file_type(
+            f"{directory.source}/{relative}", f"{directory.api_path}/{relative}"
+        )
         if file_type is not None:
             return file_type
         parent, _, name = f"{directory.api_path}/{relative}".rpartition("/")
@@ -205,8 +227,9 @@ class PodVolumes:
     async def _file_type(self, source: str, api_path: str) -> int | None:
         """Return the type of a file in a volume, such as S_IFDIR, or None if it does not exist.
 
-        `source` is its path on the engine's machine, and `api_path` is its path for the engine's API. Reading
-        `source` directly is preferred, because Podman's API would send the whole parent directory.
+        `source` is its path on the engine's machine, and `api_path` is its path for the engine's
+        API. Reading `source` directly is preferred, because Podman's API would send the whole
+        parent directory.
         """
         path = Path(source)
         can_read_directly = os.access(path.parent, os.X_OK)
@@ -219,7 +242,9 @@ class PodVolumes:
 
     async def termination_message(self, container: Fields) -> bytes:
         """Return as much of a container's termination message as the kubelet reads."""
-        return await self._files.read_end(f"{POD_MOUNT}/pod/messages/{container['name']}", MAX_MESSAGE_BYTES)
+        return await self._files.read_end(
+            f"{POD_MOUNT}/pod/messages/{container['name']}", MAX_MESSAGE_BYTES
+        )
 
 
 def _sub_path(container: Fields, mount: Fields, variables: Mapping[str, str]) -> tuple[str, ...]:
@@ -238,5 +263,7 @@ def _sub_path(container: Fields, mount: Fields, variables: Mapping[str, str]) ->
     if path.is_absolute() or ".." in path.parts:
         problem = f"{text!r} is absolute or contains '..'"
     if problem:
-        raise HandlerFailed(f"container {container['name']} cannot mount its subPath, because {problem}")
+        raise HandlerFailed(
+            f"container {container['name']} cannot mount its subPath, because {problem}"
+        )
     return path.parts

@@ -29,7 +29,8 @@ class Volume:
 
     Attributes:
         path: Its directory on the engine's machine.
-        groups: The fsGroup of each pod that has mounted it during this command, or None for a pod without one.
+        groups: The fsGroup of each pod that has mounted it during this command, or None for a pod
+            without one.
         preparing: Held while a pod sets the owner of its top directory.
     """
 
@@ -44,8 +45,9 @@ class Workspaces:
     """Creates the volumes, and removes each when a cluster would.
 
     Args:
-        store_id: The ID of the broker's database, if that is kept after the command ends. The volumes are then kept
-            too, and labelled with this ID. If it is None, they are removed when the command ends.
+        store_id: The ID of the broker's database, if that is kept after the command ends. The
+            volumes are then kept too, and labelled with this ID. If it is None, they are removed
+            when the command ends.
     """
 
     def __init__(self, engine: Engine, owner: Owner, admin: Admin, store_id: str | None) -> None:
@@ -77,17 +79,28 @@ class Workspaces:
     async def _create(self, name: str, workspace: Workspace) -> dict[str, Any]:
         """Create a missing volume, and return the engine's details of it.
 
-        If a completed step has already used a volume of this name, its files are lost, so this raises HandlerFailed.
+        If a completed step has already used a volume of this name, its files are lost, so this
+        raises HandlerFailed.
         """
         completed = JobFilter(flow_id=workspace.flow_id, states=[types_pb2.JOB_STATE_COMPLETED])
-        request = ListJobsRequest(filter=completed, view=types_pb2.JOB_VIEW_FULL, omit_payloads=True)
+        request = ListJobsRequest(
+            filter=completed, view=types_pb2.JOB_VIEW_FULL, omit_payloads=True
+        )
         async for page in all_pages(request, lambda: self._admin.list_jobs(request)):
             for job in page.jobs:
                 if parse_progress(job.progress_json).workspace == name:
-                    problem = f"the run's workspace was deleted with the files of step {job.node_key}"
-                    raise HandlerFailed(f"{problem}; start a new run, or retry from that step", permanent=True)
-        # The clean-up reads these labels to find the owning run, and how long to keep the volume if that run fails.
-        labels = {pod_workspace.SCOPE: workspace.scope_id, _KEEP_FAILED: str(workspace.keep_failed_s)}
+                    problem = (
+                        f"the run's workspace was deleted with the files of step {job.node_key}"
+                    )
+                    raise HandlerFailed(
+                        f"{problem}; start a new run, or retry from that step", permanent=True
+                    )
+        # The clean-up reads these labels to find the owning run, and how long to keep the volume if
+        # that run fails.
+        labels = {
+            pod_workspace.SCOPE: workspace.scope_id,
+            _KEEP_FAILED: str(workspace.keep_failed_s),
+        }
         details: dict[str, Any] = await self._engine.call(
             self._engine.api.create_volume, name, labels=self._labels | labels
         )
@@ -95,7 +108,9 @@ class Workspaces:
 
     async def remove_expired(self, now_ms: int) -> list[str]:
         """Remove the workspace volumes that have expired, and return the names of those that their runs still need."""
-        listing = await self._engine.call(self._engine.api.volumes, filters={"label": f"{_STORE}={self._store_id}"})
+        listing = await self._engine.call(
+            self._engine.api.volumes, filters={"label": f"{_STORE}={self._store_id}"}
+        )
         remaining = []
         for details in listing["Volumes"] or ():
             name = details["Name"]

@@ -10,7 +10,9 @@ from anvilmq.manifests import allowed_names, pod_defaults, pod_references, specs
 
 _OPEN_TAG: Final = re.compile(r".*/[^/:@]+:(?!\*+$)[^/@]*\*[0-9a-f]*")
 """Matches an entry that limits the tag, but whose last wildcard can also match `@` and a digest."""
-_REAL_LIMIT: Final = "make the whole image a reference, and list each tag or digest without a wildcard"
+_REAL_LIMIT: Final = (
+    "make the whole image a reference, and list each tag or digest without a wildcard"
+)
 
 
 def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
@@ -34,7 +36,8 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
                 continue
             tagged = pod_references.TAGGED_IMAGE.fullmatch(slot.text)
             if tagged is None:
-                # The repository is not fixed, so the runner checks the whole image against the list.
+                # The repository is not fixed, so the runner checks the whole image against the
+                # list.
                 list_is_enforced = True
                 continue
             repository = tagged[1]

@@ -57,7 +57,9 @@ def _subscripts(value: Any, field: str) -> Iterator[str]:
     for where, reference in _own_references(value, field):
         if _SUBSCRIPT.search(reference):
             # `files[0]` becomes `files.0`, and `files[*]` becomes `files`.
-            corrected = _SUBSCRIPT.sub(lambda match: "" if match[1] == "*" else f".{match[1]}", reference)
+            corrected = _SUBSCRIPT.sub(
+                lambda match: "" if match[1] == "*" else f".{match[1]}", reference
+            )
             yield f"{where}: the brackets in {reference} are read as part of a field's name; write {corrected}"
 
 

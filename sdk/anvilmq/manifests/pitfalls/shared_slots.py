@@ -15,7 +15,8 @@ _MAX_VISITS: Final = 1_000
 def warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
     """Return a warning for each nested template, at any depth, that needs the slot of the outer run.
 
-    Two templates use the same slot if both their `concurrency.name` and their `concurrency.key` are equal.
+    Two templates use the same slot if both their `concurrency.name` and their `concurrency.key` are
+    equal.
     """
     if not outer.slot_name:
         return []
@@ -47,12 +48,15 @@ def _nested_keys(outer: Outline, templates: Mapping[str, Outline]) -> Iterator[t
         if inner.slot_name == outer.slot_name:
             yield name, _with_arguments(inner.slot_key, arguments)
         for called, passed in inner.calls:
-            pending.append((called, {key: _with_arguments(value, arguments) for key, value in passed.items()}))
+            pending.append(
+                (called, {key: _with_arguments(value, arguments) for key, value in passed.items()})
+            )
 
 
 def _with_arguments(text: Any, arguments: Mapping[str, Any]) -> str:
     """Replace each `$(params.NAME)` in a text with the argument of that name.
 
-    A parameter without an argument becomes a NUL character, so that the result equals no real concurrency key.
+    A parameter without an argument becomes a NUL character, so that the result equals no real
+    concurrency key.
     """
     return PARAMETER.sub(lambda match: str(arguments.get(match[1], "\0")), str(text))

@@ -10,19 +10,24 @@ from anvilmq_common import bypasses, references
 from anvilmq_common.references import Reference
 
 
-def warnings(spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
+def warnings(
+    spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str]]
+) -> Iterator[str]:
     """Warn of the steps that a missing result would skip unexpectedly.
 
     `pod_values` maps a step's name to a mapping whose values are the references in its pod.
     """
-    links = {step.name: _links(step, pod_values.get(step.name)) for step in spec.steps_by_field.values()}
+    links = {
+        step.name: _links(step, pod_values.get(step.name)) for step in spec.steps_by_field.values()
+    }
     yield from _bypassed_steps(spec, links)
     may_lack_result = _may_lack_result(spec, links)
     for field, step in spec.steps_by_field.items():
         if step.when is None or len(step.when.any) < 2:
             continue
         handles_failure = step.run_if in ("Failed", "Finished") or field.startswith("finally")
-        # A step that handles failure also runs in a failed run, where any other step can lack a result.
+        # A step that handles failure also runs in a failed run, where any other step can lack a
+        # result.
         uncertain = set(links) if handles_failure else may_lack_result
         # Without a result that its input needs, the step could not run whatever its condition says.
         needed_anyway = _required(_input_references(step, pod_values.get(step.name)))
@@ -32,7 +37,8 @@ def warnings(spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str
 def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> Iterator[str]:
     """Warn if the failure of an optional step skips a step that reads its result, while a later step still runs.
 
-    `links` has each step's dependencies by its name. Their `required` field names the steps whose results it needs.
+    `links` has each step's dependencies by its name. Their `required` field names the steps whose
+    results it needs.
     """
     ordinary = [links[step.name] for step in spec.steps]  # This omits the clean-up steps.
     optional_steps = {step.name for step in spec.steps if step.optional}
@@ -47,7 +53,9 @@ def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links
                 yield f"steps[{index}]: {problem}; {bypasses.remedy(optional)}"
 
 
-def _overruled_conditions(field: str, name: str, choices: list[specs.When], uncertain: set[str]) -> Iterator[str]:
+def _overruled_conditions(
+    field: str, name: str, choices: list[specs.When], uncertain: set[str]
+) -> Iterator[str]:
     """Warn if a missing result in one condition of `when.any` would skip the step although another condition is met.
 
     `uncertain` names the steps that may have no result.
@@ -65,8 +73,11 @@ def _overruled_conditions(field: str, name: str, choices: list[specs.When], unce
 
 def _may_lack_result(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> set[str]:
     """Return the steps that can end without a result in a run that succeeds."""
-    names = {step.name for step in spec.steps if step.when or step.optional or step.run_if == "Failed"}
-    # A step that requires one of those results is skipped in turn, so repeat until no step is added.
+    names = {
+        step.name for step in spec.steps if step.when or step.optional or step.run_if == "Failed"
+    }
+    # A step that requires one of those results is skipped in turn, so repeat until no step is
+    # added.
     while True:
         more = {name for name, step in links.items() if step.required & names} - names
         if not more:
@@ -107,9 +118,15 @@ def _condition_references(when: specs.When) -> list[Reference]:
 def _references_in(value: Any) -> list[Reference]:
     """Return the references to other steps in the strings of a value."""
     texts = (text for _, text in strings.with_fields(value))
-    return [reference for text in texts for reference in references.found_in(text) if reference.step]
+    return [
+        reference for text in texts for reference in references.found_in(text) if reference.step
+    ]
 
 
 def _required(used: list[Reference]) -> set[str]:
     """Return the steps whose results these references need. A reference that is written `result?` needs none."""
-    return {reference.step for reference in used if reference.part == "result" and not reference.optional}
+    return {
+        reference.step
+        for reference in used
+        if reference.part == "result" and not reference.optional
+    }

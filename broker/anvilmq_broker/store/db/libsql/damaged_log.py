@@ -33,7 +33,8 @@ def count_ignored_commits(data_dir: Path) -> int:
         byte_order = ">" if magic & 1 else "<"
         checksum = _checksum(header[:24], [0, 0], byte_order)
         if not (is_valid := bool(magic) and checksum == stored):
-            # The first frame shares the header's sector, so the second one is more likely to have the right salt.
+            # The first frame shares the header's sector, so the second one is more likely to have
+            # the right salt.
             page_bytes = _DEFAULT_PAGE_BYTES
             log.seek(_HEADER.size + _FRAME_HEADER.size + page_bytes + 8)
             salt = log.read(8)
@@ -43,7 +44,9 @@ def count_ignored_commits(data_dir: Path) -> int:
             if len(frame) == frame_bytes:
                 pages_after_commit, frame_salt, *stored = _FRAME_HEADER.unpack_from(frame)
                 if is_valid:
-                    checksum = _checksum(frame[:8] + frame[_FRAME_HEADER.size :], checksum, byte_order)
+                    checksum = _checksum(
+                        frame[:8] + frame[_FRAME_HEADER.size :], checksum, byte_order
+                    )
                     is_valid = frame_salt == salt and checksum == stored
                 ignored += not is_valid and frame_salt == salt and pages_after_commit > 0
     return ignored

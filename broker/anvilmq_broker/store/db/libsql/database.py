@@ -29,10 +29,12 @@ PRAGMAS: Final[tuple[tuple[str, str | int, str | int], ...]] = (
     ("busy_timeout", 5000, 5000),
     ("mmap_size", 0, 0),
     ("cell_size_check", "ON", 1),
-    # The operating system caches the file too. A larger cache is slower, because many commits scan all of it.
+    # The operating system caches the file too. A larger cache is slower, because many commits scan
+    # all of it.
     ("cache_size", -8192, -8192),
     ("journal_size_limit", 67108864, 67108864),
-    # Some builds would write the journals of savepoints to the temporary directory, which is on another disk.
+    # Some builds would write the journals of savepoints to the temporary directory, which is on
+    # another disk.
     ("temp_store", "MEMORY", 2),
 )
 """Each pragma's name, the value to set, and the value that SQLite should then report."""
@@ -49,8 +51,10 @@ class FileDatabase(SqliteDatabase):
     Args:
         lock_wait_s: How long to wait for another broker to release the directory.
         allow_filesystem: Comma-separated network file system types to accept.
-        startup_check: Whether to check the whole file at every start, or only after a storage error.
-        background_check: After an unclean shutdown, check the file in a child process while the broker serves.
+        startup_check: Whether to check the whole file at every start, or only after a storage
+            error.
+        background_check: After an unclean shutdown, check the file in a child process while the
+            broker serves.
         ballast_bytes: Disk space to reserve for recovering from a full volume.
         warn: Receives warnings for the administrator.
         wall_ms: Dates the record of lost writes.
@@ -115,9 +119,12 @@ class FileDatabase(SqliteDatabase):
         self.execute("PRAGMA temp_store = MEMORY")
         if ignored_commits >= damaged_log.MIN_LOST:
             lost = msgspec.json.encode(LostWrites(self._wall_ms(), ignored_commits)).decode()
-            self.connection.execute("REPLACE INTO meta (key, value) VALUES ('lost_writes', ?)", (lost,))
+            self.connection.execute(
+                "REPLACE INTO meta (key, value) VALUES ('lost_writes', ?)", (lost,)
+            )
         if ignored_commits:
-            # Start a new generation of the log, so that these commits are not counted again after another crash.
+            # Start a new generation of the log, so that these commits are not counted again after
+            # another crash.
             with suppress(StorageFull):
                 self.execute("PRAGMA wal_checkpoint(PASSIVE)")
         volume.mark_created(self.data_dir)
@@ -133,7 +140,9 @@ class FileDatabase(SqliteDatabase):
                 super().rollback()
                 self.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             except StoreError as error:
-                self._warn(f"the final checkpoint failed, so the next start will replay the write-ahead log: {error}")
+                self._warn(
+                    f"the final checkpoint failed, so the next start will replay the write-ahead log: {error}"
+                )
             super().close()
         if self._lock is not None:
             self._lock.close()
@@ -147,7 +156,9 @@ class FileDatabase(SqliteDatabase):
             try:
                 (self.data_dir / CHECK_NEEDED).touch()
             except OSError as error:
-                self._warn(f"could not request an integrity check for the next start: {error.strerror}")
+                self._warn(
+                    f"could not request an integrity check for the next start: {error.strerror}"
+                )
 
     def startup_error(self, error: StoreError) -> StartupError:
         match error:
@@ -243,7 +254,9 @@ class FileDatabase(SqliteDatabase):
                 raise StorageIO(f"cannot read the write-ahead log: {error.strerror}") from error
             if ignored >= damaged_log.MIN_LOST:
                 copy = damaged_log.keep_copy(self.data_dir)
-                self._warn(f"{damaged_log.describe(ignored)}, so jobs may be missing or run again; {copy}")
+                self._warn(
+                    f"{damaged_log.describe(ignored)}, so jobs may be missing or run again; {copy}"
+                )
         return ignored
 
     def _open_connection(self) -> None:
@@ -253,10 +266,15 @@ class FileDatabase(SqliteDatabase):
         self._set_pragmas()
 
     def _update_readers(self) -> None:
-        self._maintenance.has_reader = self.is_being_copied or (self._checker is not None and self._checker.running)
+        self._maintenance.has_reader = self.is_being_copied or (
+            self._checker is not None and self._checker.running
+        )
 
     def _set_pragmas(self) -> None:
-        for name, value, expected in (*PRAGMAS, ("synchronous", self._synchronous, self._synchronous)):
+        for name, value, expected in (
+            *PRAGMAS,
+            ("synchronous", self._synchronous, self._synchronous),
+        ):
             self.execute(f"PRAGMA {name} = {value}")
             ((actual,),) = self.execute(f"PRAGMA {name}")
             if actual != expected:

@@ -27,7 +27,8 @@ class LibsqlConnection(Connection):
     def _connect(self, path: str) -> Any:
         self._thread = None if path == ":memory:" else threading.get_ident()
         connection = libsql.connect(path, isolation_level=None)
-        # libsql closes its handle twice, which can crash the process, unless a statement outlives the connection.
+        # libsql closes its handle twice, which can crash the process, unless a statement outlives
+        # the connection.
         self._last_statement = connection.execute("SELECT sqlite_source_id()")
         ((source_id,),) = self._last_statement.fetchall()
         if source_id not in KNOWN_SOURCE_IDS:

@@ -26,4 +26,8 @@ def connect_read_only(path: Path) -> Connection:
 
 def connect_in_memory(path: str) -> Connection:
     """Prefer sqlite3, which caches prepared statements, unless its SQLite is too old."""
-    return StdlibConnection(path) if sqlite3.sqlite_version_info >= MIN_SQLITE_VERSION else connect(path)
+    return (
+        StdlibConnection(path)
+        if sqlite3.sqlite_version_info >= MIN_SQLITE_VERSION
+        else connect(path)
+    )

@@ -1,7 +1,8 @@
 """Prevents Python code in this process from touching the open database.
 
-POSIX locks belong to the process. Opening the file a second time and closing it would release the driver's locks, and
-acknowledged commits could be lost. An audit hook blocks such access before it happens.
+POSIX locks belong to the process. Opening the file a second time and closing it would release the
+driver's locks, and acknowledged commits could be lost. An audit hook blocks such access before it
+happens.
 """
 
 from __future__ import annotations
@@ -43,8 +44,12 @@ def install(data_dir: Path) -> None:
             return
         for position in positions:
             path = args[position] if position < len(args) else None
-            if isinstance(path, (str, bytes, os.PathLike)) and (_real(path) + os.sep).startswith(protected_prefix):
-                raise ForbiddenAccess(f"{event} of {os.fsdecode(path)}: only the driver may access the open database")
+            if isinstance(path, (str, bytes, os.PathLike)) and (_real(path) + os.sep).startswith(
+                protected_prefix
+            ):
+                raise ForbiddenAccess(
+                    f"{event} of {os.fsdecode(path)}: only the driver may access the open database"
+                )
 
     sys.addaudithook(watch)
 

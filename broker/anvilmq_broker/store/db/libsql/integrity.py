@@ -41,7 +41,9 @@ class Checker:
         if code == EXIT_CORRUPT:
             raise Corrupt(f"the background integrity check found damage: {output}")
         if code:
-            self._warn(f"the database could not be checked in the background (exit code {code}): {output}")
+            self._warn(
+                f"the database could not be checked in the background (exit code {code}): {output}"
+            )
 
     def stop(self) -> None:
         """Kill the child if it is still running."""
@@ -55,7 +57,9 @@ def find_damage(database: Path) -> list[str]:
     problems: list[str] = []
     try:
         with closing(drivers.connect_read_only(database)) as connection:
-            for (name,) in connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'"):
+            for (name,) in connection.execute(
+                "SELECT name FROM sqlite_schema WHERE type = 'table'"
+            ):
                 output = connection.execute(f"PRAGMA quick_check('{name}')")
                 problems += [message for (message,) in output if message != "ok"]
     except Corrupt as error:

@@ -1,7 +1,7 @@
 """Checkpoints the write-ahead log (WAL) and monitors free space between transactions.
 
-There is normally no other connection, so a PASSIVE checkpoint copies the whole WAL and the next commit reuses the file
-from the beginning.
+There is normally no other connection, so a PASSIVE checkpoint copies the whole WAL and the next
+commit reuses the file from the beginning.
 """
 
 from __future__ import annotations
@@ -60,7 +60,9 @@ class Maintenance:
     def maintain(self, connection: Connection, idle: bool) -> None:
         """Run a checkpoint if the WAL has grown. Reusing the file makes flushes cheaper, so it is rarely truncated."""
         if self._since_checkpoint >= PASSIVE_AT:
-            self._checkpoint(connection, "TRUNCATE" if self._wal_bytes() > TRUNCATE_AT else "PASSIVE")
+            self._checkpoint(
+                connection, "TRUNCATE" if self._wal_bytes() > TRUNCATE_AT else "PASSIVE"
+            )
         elif idle and not self.has_reader and self._wal_bytes() > IDLE_TRUNCATE_AT:
             self._checkpoint(connection, "TRUNCATE")
 
@@ -76,14 +78,20 @@ class Maintenance:
 
     def _check_space(self, connection: Connection, force: bool = False) -> None:
         now = self._monotonic()
-        if force or now - self._last_space_check >= SPACE_EVERY_S or self._since_space_check >= SPACE_EVERY_BYTES:
+        if (
+            force
+            or now - self._last_space_check >= SPACE_EVERY_S
+            or self._since_space_check >= SPACE_EVERY_BYTES
+        ):
             self._last_space_check, self._since_space_check = now, 0
             free, total = self._free_space(self._directory)
             floor = volume.floor_bytes(total)
             used, reusable = page_usage(connection)
             self._has_space = free + reusable >= floor
             can_help = free + reusable + used >= floor
-            self._bytes_to_free = max(0, floor + HEADROOM_BYTES - free - reusable) if can_help else 0
+            self._bytes_to_free = (
+                max(0, floor + HEADROOM_BYTES - free - reusable) if can_help else 0
+            )
             if free >= floor + volume.MIN_FREE_FOR_BALLAST:
                 self._ballast.create()
 
@@ -91,8 +99,11 @@ class Maintenance:
         """Delete the reserve file on a full volume, so that completions and deletions can still be written."""
         self._mark_full()
         if self._ballast.drop():
-            self._warn("the volume is full, so its reserved space was released: free some space or expand it")
-        # Deleting the reserve file freed as much space as the WAL's size limit, so the checkpoint now fits.
+            self._warn(
+                "the volume is full, so its reserved space was released: free some space or expand it"
+            )
+        # Deleting the reserve file freed as much space as the WAL's size limit, so the checkpoint
+        # now fits.
         self._checkpoint(connection, "TRUNCATE")
 
     def _wal_bytes(self) -> int:

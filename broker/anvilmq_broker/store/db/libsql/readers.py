@@ -1,6 +1,7 @@
 """Starts child processes that read the database while the engine serves.
 
-A child exits with its parent. It inherits the directory lock, which keeps other brokers out until it has finished.
+A child exits with its parent. It inherits the directory lock, which keeps other brokers out until
+it has finished.
 """
 
 from __future__ import annotations

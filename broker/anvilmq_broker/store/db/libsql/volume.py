@@ -1,7 +1,7 @@
 """Manages the data directory: its lock, its file system and its free space.
 
-The directory contains `db/anvilmq.db` with its WAL, `database.made`, `broker.lock` and `ballast`. Only the driver may
-open files under `db/`; see the `guard` module.
+The directory contains `db/anvilmq.db` with its WAL, `database.made`, `broker.lock` and `ballast`.
+Only the driver may open files under `db/`; see the `guard` module.
 """
 
 from __future__ import annotations
@@ -60,13 +60,18 @@ class Lock:
     ) -> None:
         """Acquire the lock within `wait_s` seconds, or raise a StartupError that names its holder."""
         try:
-            self._file = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._file = os.open(
+                directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
+            )
         except OSError as error:
             raise _unusable(directory / LOCK_FILE, error) from error
         deadline = monotonic() + wait_s
         while not self._try():
             if monotonic() >= deadline:
-                holder = os.pread(self._file, 200, 0).decode("utf-8", "replace").strip() or "an unknown process"
+                holder = (
+                    os.pread(self._file, 200, 0).decode("utf-8", "replace").strip()
+                    or "an unknown process"
+                )
                 os.close(self._file)
                 raise StartupError(
                     "data_folder_in_use",
@@ -147,8 +152,13 @@ def check_not_lost(directory: Path) -> None:
     exists = path.exists()
     if exists and path.stat().st_size:
         return
-    # Older directories have no marker, but the reserve file (`ballast`) also shows that a broker has run here.
-    markers = [name for name in (CREATED_MARKER, *([BALLAST_FILE] if exists else [])) if (directory / name).exists()]
+    # Older directories have no marker, but the reserve file (`ballast`) also shows that a broker
+    # has run here.
+    markers = [
+        name
+        for name in (CREATED_MARKER, *([BALLAST_FILE] if exists else []))
+        if (directory / name).exists()
+    ]
     if markers:
         raise StartupError(
             "database_lost",
@@ -209,7 +219,8 @@ def replace_durably(source: Path, target: Path) -> None:
 def full_error(directory: Path) -> StartupError:
     """Return the error for a volume that is too full to start on."""
     return StartupError(
-        "storage_full", f"the volume that holds {directory} is full: free some space or expand the volume"
+        "storage_full",
+        f"the volume that holds {directory} is full: free some space or expand the volume",
     )
 
 
@@ -217,7 +228,8 @@ def _flush(directory: Path) -> None:
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except PermissionError:
-        # The parent directory may belong to another user, in which case the broker did not create it.
+        # The parent directory may belong to another user, in which case the broker did not create
+        # it.
         return
     try:
         os.fsync(descriptor)
@@ -252,14 +264,17 @@ def check_mount(directory: Path, allowed: str, mountinfo: str | None = None) -> 
 
     Args:
         allowed: Comma-separated file system types to accept anyway.
-        mountinfo: Contents of /proc/self/mountinfo. By default it is read on Linux, and other systems are not checked.
+        mountinfo: Contents of /proc/self/mountinfo. By default it is read on Linux, and other
+            systems are not checked.
     """
     if mountinfo is None:
         if not sys.platform.startswith("linux"):
             return None
         mountinfo = Path("/proc/self/mountinfo").read_text("utf-8", "replace")
     kind = _file_system(directory.resolve(), mountinfo)
-    if kind.split(".")[0] in NETWORK_FILE_SYSTEMS and kind not in map(str.strip, allowed.split(",")):
+    if kind.split(".")[0] in NETWORK_FILE_SYSTEMS and kind not in map(
+        str.strip, allowed.split(",")
+    ):
         raise StartupError(
             "file_system_unsafe",
             f"{directory} is on {kind}, where locking and fsync are unreliable: use a block volume, or accept the risk "
@@ -285,7 +300,10 @@ def space(directory: Path) -> tuple[int, int]:
 
 def sizes(directory: Path) -> dict[str, int]:
     """Return the sizes of the database and WAL files in bytes. A missing file has size 0."""
-    return {part: _size(directory / f"{DATABASE}{suffix}") for part, suffix in (("db", ""), ("wal", "-wal"))}
+    return {
+        part: _size(directory / f"{DATABASE}{suffix}")
+        for part, suffix in (("db", ""), ("wal", "-wal"))
+    }
 
 
 def _size(path: Path) -> int:

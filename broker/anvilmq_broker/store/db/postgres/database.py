@@ -19,7 +19,14 @@ from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.postgres import dialect, encoding, errors, session
 from anvilmq_broker.store.db.postgres.pipeline import Pipeline
 from anvilmq_broker.store.db.postgres.vacuum import Vacuum
-from anvilmq_broker.store.db.protocol import MAX_CACHED_INSERTS, Database, Durability, Pairs, Row, Scalar
+from anvilmq_broker.store.db.protocol import (
+    MAX_CACHED_INSERTS,
+    Database,
+    Durability,
+    Pairs,
+    Row,
+    Scalar,
+)
 from anvilmq_broker.store.db.statements import Statement
 from anvilmq_broker.store.job_columns import Table
 
@@ -29,8 +36,8 @@ _MIN_LOCK_WAIT_S: Final = 1.0
 """The server takes a moment to notice that the previous broker has disconnected."""
 
 _SESSION_SETTINGS: Final = {
-    # Queue tables grow much faster than their statistics are refreshed. Every statement is written for an index,
-    # so rule out the plans that only look cheap while a table is empty.
+    # Queue tables grow much faster than their statistics are refreshed. Every statement is written
+    # for an index, so rule out the plans that only look cheap while a table is empty.
     "plan_cache_mode": "force_generic_plan",
     "jit": "off",
     "enable_seqscan": "off",
@@ -50,9 +57,7 @@ _SESSION_SETTINGS: Final = {
     "tcp_user_timeout": 25_000,
 }
 
-_TIME_LIMITS: Final = (
-    "FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout')"
-)
+_TIME_LIMITS: Final = "FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout')"
 """Selects the limits that a role or server can set. PostgreSQL 16 has no transaction_timeout."""
 
 _MIN_ROWS_TO_START_EARLY: Final = 16
@@ -63,11 +68,13 @@ _ROWS_BETWEEN_GROWTH_CHECKS: Final = 2_000
 class PostgresDatabase(Database):
     """One session, which holds an advisory lock on the first schema in its search path.
 
-    The adapter never reconnects, because another broker may have written in the meantime. The engine restarts instead.
+    The adapter never reconnects, because another broker may have written in the meantime. The
+    engine restarts instead.
 
     Args:
         check_fsync: Whether to reject a server that has fsync off.
-        offline: Whether the session is for a command that processes whole tables. It then has no time limits.
+        offline: Whether the session is for a command that processes whole tables. It then has no
+            time limits.
     """
 
     driver = "psycopg"
@@ -99,7 +106,9 @@ class PostgresDatabase(Database):
 
     def connect(self) -> None:
         """Start the session and check the server, without locking or changing the schema."""
-        self._connection = session.connect(self._url, self._schema, self._ca_file, patient=self._offline)
+        self._connection = session.connect(
+            self._url, self._schema, self._ca_file, patient=self._offline
+        )
         self._pgconn = self._connection.pgconn
         self.pipeline = Pipeline(self._pgconn)
         self._connection.add_notice_handler(self.pipeline.on_notice)
@@ -114,9 +123,13 @@ class PostgresDatabase(Database):
         self.execute(f"SELECT set_config(name, '0', false) {_TIME_LIMITS}")
         self._lock_schema()
         version = migrations.migrate(self, migrations.load("postgres"))
-        self.execute("; ".join(f"SET {name} = {value}" for name, value in _SESSION_SETTINGS.items()))
         self.execute(
-            "SET tcp_user_timeout = 0" if self._offline else f"SELECT set_config(name, reset_val, false) {_TIME_LIMITS}"
+            "; ".join(f"SET {name} = {value}" for name, value in _SESSION_SETTINGS.items())
+        )
+        self.execute(
+            "SET tcp_user_timeout = 0"
+            if self._offline
+            else f"SELECT set_config(name, reset_val, false) {_TIME_LIMITS}"
         )
         self._vacuum.tune()
         return version
@@ -136,7 +149,9 @@ class PostgresDatabase(Database):
         if isinstance(error, errors.ReadOnly):
             return StartupError("database_read_only", str(error))
         if isinstance(error, StorageIO):
-            return StartupError("database_unreachable", f"{error}: check that the PostgreSQL server is running")
+            return StartupError(
+                "database_unreachable", f"{error}: check that the PostgreSQL server is running"
+            )
         return StartupError(
             "database_unusable",
             f"cannot use the PostgreSQL database ({error}): point ANVILMQ_POSTGRES_URL at a writable database or "
@@ -149,13 +164,19 @@ class PostgresDatabase(Database):
     def run_rows(self, name: str, rows: Sequence[Row], *args: Scalar) -> list[Row]:
         return self._run(name, "rows", args, list(zip(*rows, strict=True)))
 
-    def run_each(self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None) -> list[Row]:
+    def run_each(
+        self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None
+    ) -> list[Row]:
         return self._run(name, "each", args, [values], expect)
 
-    def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
+    def run_pairs(
+        self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None
+    ) -> list[Row]:
         return self._run(name, "pairs", args, [list(pairs), list(pairs.values())], expect)
 
-    def insert(self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]) -> None:
+    def insert(
+        self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]
+    ) -> None:
         columns = (table, tuple(shared), tuple(each))
         name = self._inserts.pop(columns, None)
         if name is None:
@@ -180,7 +201,10 @@ class PostgresDatabase(Database):
     @property
     def in_transaction(self) -> bool:
         status = self._pgconn.transaction_status
-        return bool(self.pipeline.queued) or status in (TransactionStatus.INTRANS, TransactionStatus.INERROR)
+        return bool(self.pipeline.queued) or status in (
+            TransactionStatus.INTRANS,
+            TransactionStatus.INERROR,
+        )
 
     def begin(self) -> None:
         self.pipeline.queue_control("BEGIN")
@@ -210,7 +234,10 @@ class PostgresDatabase(Database):
         super().rollback()
 
     def schema_version(self) -> int:
-        if self._value("SELECT to_regclass(quote_ident(current_schema()) || '.anvilmq_schema')") is None:
+        if (
+            self._value("SELECT to_regclass(quote_ident(current_schema()) || '.anvilmq_schema')")
+            is None
+        ):
             return 0
         return int(self._value("SELECT version FROM anvilmq_schema"))
 
@@ -262,8 +289,11 @@ class PostgresDatabase(Database):
                 )
         # A warning is the only sign that a commit was not replicated.
         self.execute("SET client_min_messages = warning")
-        # Pin the value, so that reloading the server's configuration cannot turn it off for this session.
-        self.execute("SELECT set_config('synchronous_commit', current_setting('synchronous_commit'), false)")
+        # Pin the value, so that reloading the server's configuration cannot turn it off for this
+        # session.
+        self.execute(
+            "SELECT set_config('synchronous_commit', current_setting('synchronous_commit'), false)"
+        )
 
     def _lock_schema(self) -> None:
         schema_oid = self._value("SELECT quote_ident(current_schema())::regnamespace::oid::integer")
@@ -275,19 +305,30 @@ class PostgresDatabase(Database):
         self.commit()
 
     def _run(
-        self, name: str, shape: str, args: Row, columns: list[Sequence[Any]], expect: int | None = None
+        self,
+        name: str,
+        shape: str,
+        args: Row,
+        columns: list[Sequence[Any]],
+        expect: int | None = None,
     ) -> list[Row]:
         statement = self._statements[name]
         statement.check_call(shape, len(args), len(columns))
         try:
-            values = [*map(encoding.scalar, args), *map(encoding.array, statement.row.values(), columns)]
+            values = [
+                *map(encoding.scalar, args),
+                *map(encoding.array, statement.row.values(), columns),
+            ]
         except Constraint:
             # Report errors in statement order, and leave none to interrupt the caller's rollback.
             self.flush()
             raise
         self._rows_since_growth_check += len(columns[0]) if columns else 1
         if name not in self._prepared:
-            self._prepared[name] = _formats(statement), self.pipeline.prepare(name, dialect.render(statement))
+            self._prepared[name] = (
+                _formats(statement),
+                self.pipeline.prepare(name, dialect.render(statement)),
+            )
         formats, returns_rows = self._prepared[name]
         can_defer = not returns_rows and self.in_transaction
         self.pipeline.queue(name, values, formats, expect)

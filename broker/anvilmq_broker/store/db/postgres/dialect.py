@@ -18,7 +18,8 @@ _REWRITES: Final = (
     (statements.IN_LATERAL, r"= ANY(ARRAY(\1))"),
     # SQLite uses CROSS JOIN ... ON to fix the join order.
     (re.compile(r"CROSS JOIN (\w+ AS \w+\s+ON)\b"), r"JOIN \1"),
-    # After a plain equality, the planner drops the column from ORDER BY and may then scan the primary key instead.
+    # After a plain equality, the planner drops the column from ORDER BY and may then scan the
+    # primary key instead.
     (re.compile(r"\bIN \((:\w+|\w+\.\w+)\)"), r"= ANY(ARRAY[\1])"),
     (re.compile(r" INDEXED BY \w+"), ""),
     (re.compile(r"\browid\b"), "ctid"),
@@ -29,8 +30,12 @@ _IN_ROWS: Final = re.compile(r"\bIN \(SELECT :(\w+) FROM rows\)")
 @functools.cache
 def load() -> dict[str, Statement]:
     """Return the shared statements by name, with the PostgreSQL overrides applied."""
-    text = (resources.files("anvilmq_broker.store.db.postgres") / "overrides.sql").read_text("utf-8")
-    return statements.load() | {override.name: override for override in statements.parse(text, "overrides.sql")}
+    text = (resources.files("anvilmq_broker.store.db.postgres") / "overrides.sql").read_text(
+        "utf-8"
+    )
+    return statements.load() | {
+        override.name: override for override in statements.parse(text, "overrides.sql")
+    }
 
 
 def insert(name: str, table: Table, shared: tuple[str, ...], each: tuple[str, ...]) -> Statement:
@@ -47,9 +52,14 @@ def render(statement: Statement) -> str:
     sql, params, row = statement.sql, statement.params, statement.row
     for pattern, replacement in _REWRITES:
         sql = pattern.sub(replacement, sql)
-    bound = {name: f"${number}::{_TYPES[kind]}" for number, (name, kind) in enumerate((params | row).items(), 1)}
+    bound = {
+        name: f"${number}::{_TYPES[kind]}"
+        for number, (name, kind) in enumerate((params | row).items(), 1)
+    }
     fields = {name: f"row_{name}" for name in row}
     sql = _IN_ROWS.sub(lambda match: f"= ANY({bound[match[1]]}[])", sql)
     sql = statements.PARAM.sub(lambda match: fields.get(match[1]) or bound[match[1]], sql)
     arrays = ", ".join(f"{bound[name]}[]" for name in row)
-    return statements.FROM_ROWS.sub(f"FROM unnest({arrays}) AS rows ({', '.join(fields.values())})", sql)
+    return statements.FROM_ROWS.sub(
+        f"FROM unnest({arrays}) AS rows ({', '.join(fields.values())})", sql
+    )

@@ -1,7 +1,8 @@
 """Elects the engine that writes to a schema.
 
-The leader is the session that holds the schema's advisory lock. Standbys watch that session in pg_stat_activity and
-terminate (evict) it if its client stops sending statements. See engine/FAILOVER.md for the whole protocol.
+The leader is the session that holds the schema's advisory lock. Standbys watch that session in
+pg_stat_activity and terminate (evict) it if its client stops sending statements. See
+engine/FAILOVER.md for the whole protocol.
 """
 
 # ruff: noqa: S608 - statements interpolate only constants, integers and quoted literals
@@ -35,16 +36,16 @@ _CANDIDATE_LOCK_CLASS: Final = LOCK_CLASS + 1
 """Engines share this lock, which distinguishes them from other holders of the schema lock, such as a migration."""
 
 _SCHEMA: Final = "quote_ident(current_schema())::regnamespace::oid"
-_TAKE_CANDIDATE_LOCK: Final = f"SELECT pg_advisory_lock_shared({_CANDIDATE_LOCK_CLASS}, {_SCHEMA}::integer)"
+_TAKE_CANDIDATE_LOCK: Final = (
+    f"SELECT pg_advisory_lock_shared({_CANDIDATE_LOCK_CLASS}, {_SCHEMA}::integer)"
+)
 _NOW_MS: Final = "ceil(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 _LAST_ACTIVE_MS: Final = "(extract(epoch FROM state_change) * 1000)::bigint"
 _WAITING_FOR_CLIENT: Final = "(wait_event_type = 'Client' AND state_change IS NOT NULL)"
 _IS_STUCK: Final = "state_change < clock_timestamp() - interval '3 seconds'"
 _REPLICATION_STALLED: Final = f"(wait_event = 'SyncRep' AND {_IS_STUCK})"
 _WAITING_FOR_LOCK: Final = f"(wait_event_type = 'Lock' AND {_IS_STUCK})"
-_CAN_EVICT: Final = (
-    "(backend_start IS NOT NULL AND (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))"
-)
+_CAN_EVICT: Final = "(backend_start IS NOT NULL AND (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))"
 _ROLES: Final = ("", "SET LOCAL ROLE NONE; ")
 """Prefixes that run a statement as the current role or as the login role. A session belongs to its login role."""
 _ENGINE_HOLDING_LOCK: Final = f"""
@@ -76,11 +77,13 @@ class _Session(NamedTuple):
 class Election:
     """One candidate's part in the election, on the connection that it will write through.
 
-    Call `join`, then `poll` until it returns True. Then start the store, call `announce`, and call `confirm` regularly.
-    Any method can raise StoreError.
+    Call `join`, then `poll` until it returns True. Then start the store, call `announce`, and call
+    `confirm` regularly. Any method can raise StoreError.
     """
 
-    def __init__(self, database: PostgresDatabase, candidate: Candidate, timeout_ms: int, clock: Clock) -> None:
+    def __init__(
+        self, database: PostgresDatabase, candidate: Candidate, timeout_ms: int, clock: Clock
+    ) -> None:
         self._db = database
         self._candidate = candidate
         self._timeout_ms = timeout_ms
@@ -112,32 +115,43 @@ class Election:
                 "PostgreSQL has track_activities=off, so replicas cannot detect a frozen leader: turn it on",
             )
         self._db.execute(_TAKE_CANDIDATE_LOCK)
-        # A leader that freezes during a schema migration holds table locks, which must not block its eviction.
+        # A leader that freezes during a schema migration holds table locks, which must not block
+        # its eviction.
         self._db.execute("SET lock_timeout = 200")
 
     def poll(self) -> bool:
         """Try to take the lock and return whether this succeeded. Otherwise, check on the session that holds it.
 
         Raises:
-            StartupError: The schema is too new for this build, and there is no compatible leader to forward to.
+            StartupError: The schema is too new for this build, and there is no compatible leader to
+                forward to.
         """
         with suppress(Busy):
             self._read_records()
         eligible = self._version <= self._supported_version and not self._is_superseded()
         # The result is NULL if the schema does not exist, which the store reports when it starts.
-        if eligible and self._value(f"SELECT pg_try_advisory_lock({LOCK_CLASS}, {_SCHEMA}::integer)") is not False:
-            # A restore may have replaced the schema, and so changed the key of the lock, since `join`.
+        if (
+            eligible
+            and self._value(f"SELECT pg_try_advisory_lock({LOCK_CLASS}, {_SCHEMA}::integer)")
+            is not False
+        ):
+            # A restore may have replaced the schema, and so changed the key of the lock, since
+            # `join`.
             self._db.execute(f"RESET lock_timeout; {_TAKE_CANDIDATE_LOCK}")
             return True
         holder = self._find_holder()
         self.replication_stalled = bool(holder and holder.replication_stalled)
-        self.blocking_lock = self._describe_lock(holder.pid) if holder and holder.waiting_for_lock else ""
+        self.blocking_lock = (
+            self._describe_lock(holder.pid) if holder and holder.waiting_for_lock else ""
+        )
         self.cannot_evict = bool(holder and self._candidate.host and not holder.can_evict)
         if self.leader is None or not self._candidate.is_compatible(self.leader.candidate):
             migrations.check_version(self._version, self._supported_version)
         if eligible and self.awaits_handover:
             with suppress(Busy):
-                self._db.write_meta("handover", _HandoverRequest(self._candidate, self._now_ms() + _HANDOVER_TTL_MS))
+                self._db.write_meta(
+                    "handover", _HandoverRequest(self._candidate, self._now_ms() + _HANDOVER_TTL_MS)
+                )
         if eligible and holder is not None and holder.can_evict and self._candidate.host:
             self._evict_if_silent(holder)
         return False
@@ -150,20 +164,26 @@ class Election:
     def page_token_key(self) -> bytes:
         """Return the key that signs page tokens. It is stored so that tokens remain valid after a failover."""
         key = quote(secrets.token_hex(32))
-        self._db.execute(f"INSERT INTO meta (key, value) VALUES ('page_token_key', {key}) ON CONFLICT DO NOTHING")
+        self._db.execute(
+            f"INSERT INTO meta (key, value) VALUES ('page_token_key', {key}) ON CONFLICT DO NOTHING"
+        )
         return bytes.fromhex(self._value("SELECT value FROM meta WHERE key = 'page_token_key'"))
 
     def announce(self, epoch: int, first_batch: int | None = None) -> None:
         """Publish this candidate's address, so that the other replicas forward to it."""
-        ((backend_pid, self._table_oid),) = self._db.execute(f"SELECT pg_backend_pid(), {origin.TABLE_OID}")
-        self.leader = Leader(self._candidate, epoch, backend_pid, self._now_ms(), self._evictions, first_batch)
+        ((backend_pid, self._table_oid),) = self._db.execute(
+            f"SELECT pg_backend_pid(), {origin.TABLE_OID}"
+        )
+        self.leader = Leader(
+            self._candidate, epoch, backend_pid, self._now_ms(), self._evictions, first_batch
+        )
         self._db.write_meta("leader", self.leader)
 
     def confirm(self, seq: int) -> bool:
         """Prove that this engine is still the leader, or raise Fenced. Return False if it should hand over.
 
-        This commits a write, because a read would also succeed on a primary whose synchronous standby was promoted.
-        `seq` is the number of the last batch that this engine committed.
+        This commits a write, because a read would also succeed on a primary whose synchronous
+        standby was promoted. `seq` is the number of the last batch that this engine committed.
         """
         assert self.leader is not None
         rows = self._db.execute(
@@ -192,7 +212,8 @@ class Election:
         """Return the session of the engine that holds the lock, and update `leader`."""
         self.leader = None
         if (announced := self.last_leader) is not None:
-            # Try this first, because reading pg_locks is expensive. The start time rules out a reused process ID.
+            # Try this first, because reading pg_locks is expensive. The start time rules out a
+            # reused process ID.
             reused = f"backend_start > to_timestamp({announced.elected_ms} / 1000.0)"
             if session := self._find_session(announced.backend_pid, f"({reused}) IS NOT TRUE"):
                 self.leader = announced
@@ -221,15 +242,25 @@ class Election:
             f"WHERE pid = {pid} AND NOT granted"
         )
         return next(
-            (f"a lock on {target} that process {other} holds" for target, other in rows if other is not None), ""
+            (
+                f"a lock on {target} that process {other} holds"
+                for target, other in rows
+                if other is not None
+            ),
+            "",
         )
 
     def _evict_if_silent(self, holder: _Session) -> None:
-        # An evicted session also stops waiting while it exits, so only a new statement shows that it is alive.
+        # An evicted session also stops waiting while it exits, so only a new statement shows that
+        # it is alive.
         watched = self._watched
-        if watched is None or (holder.pid, holder.last_active_ms) != (watched.pid, watched.last_active_ms):
+        if watched is None or (holder.pid, holder.last_active_ms) != (
+            watched.pid,
+            watched.last_active_ms,
+        ):
             self._evictions = 0
-        # Time that the server spends on a statement does not count, because another leader would be no faster.
+        # Time that the server spends on a statement does not count, because another leader would be
+        # no faster.
         if holder != watched or not holder.waiting_for_client:
             self._watched, self._silent_since_ms = holder, self._clock.monotonic_ms()
         silent_ms = self._clock.monotonic_ms() - self._silent_since_ms
@@ -240,7 +271,8 @@ class Election:
             # A retried command that stalls every leader must eventually get enough time to finish.
             factor = 1 << min(max(evictions - 1, 0), _MAX_TIMEOUT_DOUBLINGS)
         timeout_ms = factor * self._timeout_ms
-        # Count the eviction early, because another standby may perform it and this one may still win the lock.
+        # Count the eviction early, because another standby may perform it and this one may still
+        # win the lock.
         if silent_ms > timeout_ms * 0.6:
             self._evictions = evictions + 1
         # Look for the lock separately, because the login role may not have access to the schema.

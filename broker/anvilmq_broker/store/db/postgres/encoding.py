@@ -39,7 +39,8 @@ def array(kind: str, values: Sequence[Scalar]) -> bytes:
     if kind not in _BINARY_TYPE_OIDS:
         return b"{%b}" % msgspec.json.encode(values)[1:-1]
     has_nulls = None in values
-    # The header holds the dimension count, a has-nulls flag, the element type, the length and the lower bound.
+    # The header holds the dimension count, a has-nulls flag, the element type, the length and the
+    # lower bound.
     parts = [_pack_array_header(1, has_nulls, _BINARY_TYPE_OIDS[kind], len(values), 1)]
     if has_nulls:
         for encoded in map(scalar, values):

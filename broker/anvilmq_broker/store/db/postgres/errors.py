@@ -12,7 +12,15 @@ from psycopg.errors import Diagnostic
 from psycopg.pq import DiagnosticField
 from psycopg.pq.abc import PGresult
 
-from anvilmq_broker.domain.errors import Busy, Constraint, Corrupt, Fenced, StorageFull, StorageIO, StoreError
+from anvilmq_broker.domain.errors import (
+    Busy,
+    Constraint,
+    Corrupt,
+    Fenced,
+    StorageFull,
+    StorageIO,
+    StoreError,
+)
 
 CONNECTION_LOST: Final = "lost the connection to PostgreSQL"
 _ERRORS: Final = {
@@ -39,7 +47,11 @@ def from_notice(notice: Diagnostic) -> StoreError | None:
     if notice.source_function == "SyncRepWaitForLSN":
         # The server reports success for such a commit, although a failover could lose it.
         return StorageIO("a commit was cancelled while it was waiting for a synchronous standby")
-    return StorageIO(_session_ended(notice.message_primary or "")) if notice.severity_nonlocalized == "FATAL" else None
+    return (
+        StorageIO(_session_ended(notice.message_primary or ""))
+        if notice.severity_nonlocalized == "FATAL"
+        else None
+    )
 
 
 def is_fatal(result: PGresult) -> bool:
@@ -81,13 +93,19 @@ def translate(result: PGresult) -> StoreError:
             return Constraint(f"{table}.{field(DiagnosticField.COLUMN_NAME)}", message)
         case "23503":  # foreign_key_violation
             return Constraint("foreign_key", message)
-        case "23505" if key := _KEY_COLUMNS.search(field(DiagnosticField.MESSAGE_DETAIL)):  # unique_violation
-            return Constraint(", ".join(f"{table}.{column}" for column in re.findall(r"\w+", key[1])), message)
+        case "23505" if key := _KEY_COLUMNS.search(
+            field(DiagnosticField.MESSAGE_DETAIL)
+        ):  # unique_violation
+            return Constraint(
+                ", ".join(f"{table}.{column}" for column in re.findall(r"\w+", key[1])), message
+            )
         case "23505" | "23514":  # unique_violation, check_violation
             return Constraint(field(DiagnosticField.CONSTRAINT_NAME), message)
         case "22003" | "54000":  # numeric_value_out_of_range, program_limit_exceeded
             return Constraint("value_too_large", message)
-        case sqlstate if is_fatal(result) or sqlstate.startswith(("08", "57P")):  # connection_exception, shutdown
+        case sqlstate if is_fatal(result) or sqlstate.startswith(
+            ("08", "57P")
+        ):  # connection_exception, shutdown
             return StorageIO(_session_ended(message))
         case sqlstate:
             return _ERRORS.get(sqlstate, StoreError)(message)

@@ -1,6 +1,7 @@
 """Recognizes a schema that was overwritten with a dump of itself.
 
-A dump contains a record of where its tables were. Restoring it creates new tables, so the record no longer matches.
+A dump contains a record of where its tables were. Restoring it creates new tables, so the record no
+longer matches.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ class _Origin(msgspec.Struct, frozen=True):
 def was_restored_in_place(db: PostgresDatabase) -> bool:
     """Return whether the tables were replaced since `record`.
 
-    A dump that is loaded anywhere else does not count, because it may be a move in which nothing was lost.
+    A dump that is loaded anywhere else does not count, because it may be a move in which nothing
+    was lost.
     """
     rows = db.execute("SELECT value FROM meta WHERE key = 'origin'")
     if not rows:
@@ -43,5 +45,9 @@ def _current(db: PostgresDatabase) -> _Origin:
         f"SELECT current_database(), current_schema(), {TABLE_OID}, "
         "has_function_privilege('pg_control_system()', 'EXECUTE')"
     )
-    cluster = db.execute("SELECT system_identifier::text FROM pg_control_system()")[0][0] if can_identify else ""
+    cluster = (
+        db.execute("SELECT system_identifier::text FROM pg_control_system()")[0][0]
+        if can_identify
+        else ""
+    )
     return _Origin((cluster, database, schema), table_oid)

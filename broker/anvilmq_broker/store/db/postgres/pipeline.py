@@ -21,8 +21,10 @@ class Pipeline:
 
     Attributes:
         round_trips: Number of times that the pipeline has waited for results.
-        queued: The name and expected row count of each queued statement. Transaction control has an empty name.
-        prepared: The statements from `queue_prepare`, except those that the server skipped after an error.
+        queued: The name and expected row count of each queued statement. Transaction control has an
+            empty name.
+        prepared: The statements from `queue_prepare`, except those that the server skipped after an
+            error.
     """
 
     def __init__(self, pgconn: PGconn) -> None:
@@ -55,7 +57,13 @@ class Pipeline:
             self._enqueue(name)
             self._pgconn.send_prepare(name.encode(), sql.encode())
 
-    def queue(self, name: str, values: Sequence[bytes | None], formats: Sequence[Format], expect: int | None) -> None:
+    def queue(
+        self,
+        name: str,
+        values: Sequence[bytes | None],
+        formats: Sequence[Format],
+        expect: int | None,
+    ) -> None:
         """Queue a prepared statement."""
         with errors.translated():
             self._enqueue(name, expect)
@@ -83,11 +91,15 @@ class Pipeline:
             results = [self._statement_result() for _ in queued]
             self._next_result()  # The server acknowledges the end of the pipeline.
             self._pgconn.exit_pipeline_mode()
-        self.prepared -= {name for index, name in preparing.items() if results[index].status not in _SUCCESS}
+        self.prepared -= {
+            name for index, name in preparing.items() if results[index].status not in _SUCCESS
+        }
         for (name, expect), result in zip(queued, results, strict=True):
             _check(result)
             if expect is not None and result.command_tuples != expect:
-                raise AssertionError(f"{name} changed {result.command_tuples} rows, expected {expect}")
+                raise AssertionError(
+                    f"{name} changed {result.command_tuples} rows, expected {expect}"
+                )
         return results[-1]
 
     def execute(self, sql: str) -> PGresult:
@@ -109,7 +121,8 @@ class Pipeline:
     def disconnect_reason(self) -> StoreError | None:
         """Return the reason that the server gave for closing the connection, if it is still unread."""
         if self._pgconn.status == ConnStatus.BAD:
-            # The first call ends the interrupted command. The second passes the remaining input to `on_notice`.
+            # The first call ends the interrupted command. The second passes the remaining input to
+            # `on_notice`.
             self._pgconn.get_result()
             self._pgconn.get_result()
         return self._failure

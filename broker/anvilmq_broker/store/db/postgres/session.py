@@ -33,10 +33,13 @@ _AUTH_FAILED: Final = re.compile(
 )
 
 
-def connect(url: str, schema: str = "", ca_file: str = "", *, patient: bool = False) -> psycopg.Connection[Row]:
+def connect(
+    url: str, schema: str = "", ca_file: str = "", *, patient: bool = False
+) -> psycopg.Connection[Row]:
     """Connect in autocommit mode and select the schema. Options in the URL override the defaults.
 
-    A `patient` connection waits for as long as a running server takes to read the data that is sent to it.
+    A `patient` connection waits for as long as a running server takes to read the data that is sent
+    to it.
 
     Raises:
         StartupError: The server is unreachable or unsuitable.
@@ -62,7 +65,9 @@ def connect(url: str, schema: str = "", ca_file: str = "", *, patient: bool = Fa
 
 def _system_ca_file(options: dict[str, Any]) -> str:
     """Resolve sslrootcert=system, because the OpenSSL that psycopg bundles does not know the system's paths."""
-    from_environment = any(item.keyword == b"sslrootcert" and item.val == b"system" for item in Conninfo.get_defaults())
+    from_environment = any(
+        item.keyword == b"sslrootcert" and item.val == b"system" for item in Conninfo.get_defaults()
+    )
     if options.get("sslrootcert", "system" if from_environment else "") != "system":
         return ""
     paths = ssl.get_default_verify_paths()
@@ -71,12 +76,16 @@ def _system_ca_file(options: dict[str, Any]) -> str:
 
 
 def _parse(url: str) -> dict[str, Any]:
-    # libpq's syntax errors quote the URL. An unescaped "@" or "/" would move part of the password into the host,
-    # port or database name.
+    # libpq's syntax errors quote the URL. An unescaped "@" or "/" would move part of the password
+    # into the host, port or database name.
     with suppress(psycopg.Error, UnicodeError):
         options = conninfo_to_dict(url.strip())
         has_valid_port = re.fullmatch(r"[\d,]*", str(options.get("port", "")))
-        if options and has_valid_port and not any("@" in str(options.get(name)) for name in ("host", "dbname")):
+        if (
+            options
+            and has_valid_port
+            and not any("@" in str(options.get(name)) for name in ("host", "dbname"))
+        ):
             return options
     raise StartupError(
         "database_url_invalid",
@@ -104,7 +113,8 @@ def _open(options: dict[str, Any]) -> psycopg.Connection[Row]:
     raise StartupError(
         "database_unreachable",
         f"cannot connect to PostgreSQL ({_redact(detail, options)}): check that the server is running, and check "
-        "ANVILMQ_POSTGRES_URL" + (" and ANVILMQ_POSTGRES_CA_FILE" if "certificate" in detail else ""),
+        "ANVILMQ_POSTGRES_URL"
+        + (" and ANVILMQ_POSTGRES_CA_FILE" if "certificate" in detail else ""),
     )
 
 
@@ -119,11 +129,16 @@ def _redact(detail: str, options: dict[str, Any]) -> str:
         if part
     }
     values = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
-    return " ".join(re.sub(rf"(?<!\w)({values})(?!\w)", lambda match: f"<{names[match[0]]}>", detail).split())
+    return " ".join(
+        re.sub(rf"(?<!\w)({values})(?!\w)", lambda match: f"<{names[match[0]]}>", detail).split()
+    )
 
 
 def _check_server(connection: psycopg.Connection[Row], options: dict[str, Any]) -> None:
-    version, charset = connection.info.server_version // 10_000, _value(connection, "SHOW server_encoding")
+    version, charset = (
+        connection.info.server_version // 10_000,
+        _value(connection, "SHOW server_encoding"),
+    )
     if version < MIN_SERVER_VERSION or charset != "UTF8":
         raise StartupError(
             "database_unsupported",
@@ -141,10 +156,13 @@ def _shares_backends(connection: psycopg.Connection[Row], options: dict[str, Any
     pid = _value(connection, query)
     if pid == connection.info.backend_pid:
         return False
-    # A proxy reported its own process ID. Unlike a session pooler, a transaction pooler lends this session's backend
-    # to other clients, or moves the session to another backend.
+    # A proxy reported its own process ID. Unlike a session pooler, a transaction pooler lends this
+    # session's backend to other clients, or moves the session to another backend.
     with _open(options) as other:
-        return any(_value(other, query) == pid or _value(connection, query) != pid for _ in range(_POOLER_PROBES))
+        return any(
+            _value(other, query) == pid or _value(connection, query) != pid
+            for _ in range(_POOLER_PROBES)
+        )
 
 
 def _select_schema(connection: psycopg.Connection[Row], schema: str) -> None:

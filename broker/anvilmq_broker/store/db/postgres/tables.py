@@ -33,7 +33,9 @@ class PostgresTables:
         self._pipeline = db.pipeline
 
     def read(self, table: Table) -> Generator[Row]:
-        with self._copy(table, f"(SELECT {table.column_list} {table.from_clause}) TO STDOUT") as copy:
+        with self._copy(
+            table, f"(SELECT {table.column_list} {table.from_clause}) TO STDOUT"
+        ) as copy:
             yield from copy.rows()
 
     def clear(self, tables: Sequence[Table]) -> None:
@@ -64,7 +66,9 @@ class PostgresTables:
             with (
                 errors.translated(),
                 self._connection.cursor() as cursor,
-                cursor.copy(f"COPY {arguments} (FORMAT binary)", writer=_BlockingWriter(cursor)) as copy,
+                cursor.copy(
+                    f"COPY {arguments} (FORMAT binary)", writer=_BlockingWriter(cursor)
+                ) as copy,
             ):
                 copy.set_types([_TYPES[kind] for kind in table.types])
                 yield copy

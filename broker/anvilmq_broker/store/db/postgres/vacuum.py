@@ -37,13 +37,16 @@ class Vacuum:
         """Set the autovacuum options that each table lacks. Values that an administrator has set are kept."""
         for table, options in self._db.execute(f"SELECT relname, reloptions {self._from_tables}"):
             present = {option.partition("=")[0] for option in options or ()}
-            if missing := [f"{name} = {value}" for name, value in _TABLE_OPTIONS.items() if name not in present]:
+            if missing := [
+                f"{name} = {value}" for name, value in _TABLE_OPTIONS.items() if name not in present
+            ]:
                 self._db.execute(f"ALTER TABLE {table} SET ({', '.join(missing)})")
 
     def analyze_grown_tables(self) -> None:
         """Analyze small tables that have doubled in size.
 
-        A plan chosen for an almost empty table may scan a whole index. Autovacuum would take a minute to notice.
+        A plan chosen for an almost empty table may scan a whole index. Autovacuum would take a
+        minute to notice.
         """
         self._db.execute("SELECT pg_stat_force_next_flush()")
         has_grown = "reltuples < 100000 AND pg_stat_get_live_tuples(oid) > 2 * reltuples + 200"
@@ -53,9 +56,15 @@ class Vacuum:
     def metrics(self) -> Snapshot:
         """Return the gauges that show whether vacuum is keeping up."""
         dead_rows = Gauge(
-            "anvilmq_postgres_dead_rows", "Estimated number of rows that are waiting for vacuum.", "table"
+            "anvilmq_postgres_dead_rows",
+            "Estimated number of rows that are waiting for vacuum.",
+            "table",
         )
-        sizes = Gauge("anvilmq_postgres_table_bytes", "Size of each PostgreSQL table with its indexes.", "table")
+        sizes = Gauge(
+            "anvilmq_postgres_table_bytes",
+            "Size of each PostgreSQL table with its indexes.",
+            "table",
+        )
         for table, dead, size in self._db.execute(
             f"SELECT relname, pg_stat_get_dead_tuples(oid), pg_total_relation_size(oid) {self._from_tables}"
         ):

@@ -43,7 +43,9 @@ def _check_texts(rows: object) -> None:
             _check_texts(each)
 
 
-def split_blobs(rows: Sequence[Row], blob_indexes: tuple[int, ...]) -> tuple[list[list[Scalar]], bytes]:
+def split_blobs(
+    rows: Sequence[Row], blob_indexes: tuple[int, ...]
+) -> tuple[list[list[Scalar]], bytes]:
     """Replace each blob with its 1-based offset and length. Return the new rows and the concatenated blobs."""
     pieces: list[bytes] = []
     start = 1
@@ -83,7 +85,9 @@ def check_arguments(args: Sequence[Scalar]) -> None:
     if not _BINDABLE.issuperset(map(type, args)):
         for arg in args:
             if type(arg) not in _BINDABLE and not isinstance(arg, IntEnum):
-                raise TypeError(f"cannot bind {type(arg).__name__}: expected int, str, bytes or None")
+                raise TypeError(
+                    f"cannot bind {type(arg).__name__}: expected int, str, bytes or None"
+                )
     for arg in args:
         if type(arg) is int and not -_EXACT < arg < _EXACT:
             raise OverflowError("cannot bind an integer of 2^53 or more: the driver would round it")

@@ -9,7 +9,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from anvilmq_broker.domain.errors import Busy, Constraint, Corrupt, StorageFull, StorageIO, StoreError
+from anvilmq_broker.domain.errors import (
+    Busy,
+    Constraint,
+    Corrupt,
+    StorageFull,
+    StorageIO,
+    StoreError,
+)
 from anvilmq_broker.store.db.protocol import Row, Scalar
 from anvilmq_broker.store.db.sqlite import binding
 
@@ -27,7 +34,9 @@ _ERRORS: Final[tuple[tuple[str, type[StoreError]], ...]] = (
     ("Could not decode to UTF-8", Corrupt),
 )
 _CHECK: Final = re.compile(r"CHECK constraint failed: (\w+)")
-_OTHER_CONSTRAINT: Final = re.compile(r"(UNIQUE|NOT NULL|FOREIGN KEY) constraint failed(?:: ([\w., ]+))?")
+_OTHER_CONSTRAINT: Final = re.compile(
+    r"(UNIQUE|NOT NULL|FOREIGN KEY) constraint failed(?:: ([\w., ]+))?"
+)
 _DATATYPE: Final = re.compile(r"cannot store \w+ value in \w+ column ([\w.]+)")
 
 
@@ -48,7 +57,8 @@ class Connection(ABC):
     """A connection that binds only safe values, fetches every row and raises StoreError.
 
     Attributes:
-        was_full: Set when a statement fails because the disk is full. The code that handles this resets it.
+        was_full: Set when a statement fails because the disk is full. The code that handles this
+            resets it.
     """
 
     driver: str

@@ -16,7 +16,9 @@ from anvilmq_broker.store.job_columns import Table
 class SqliteDatabase(Database):
     """A database on an existing connection. Subclasses create their own connection in `open`."""
 
-    def __init__(self, connection: Connection | None = None, rendered: dict[str, Rendered] | None = None) -> None:
+    def __init__(
+        self, connection: Connection | None = None, rendered: dict[str, Rendered] | None = None
+    ) -> None:
         if connection is not None:
             self.connection = connection
         self._statements = rendered or dialect.load()
@@ -43,17 +45,23 @@ class SqliteDatabase(Database):
         fields, blobs = binding.split_blobs(rows, statement.blobs)
         return self.connection.execute(statement.text, (*args, binding.to_json(fields), blobs))
 
-    def run_each(self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None) -> list[Row]:
+    def run_each(
+        self, name: str, values: Sequence[int | str], *args: Scalar, expect: int | None = None
+    ) -> list[Row]:
         statement = self._statements[name]
         statement.source.check_call("each", len(args), 1)
         return self._run_narrow(statement, values, values[:1], args, expect)
 
-    def run_pairs(self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None) -> list[Row]:
+    def run_pairs(
+        self, name: str, pairs: Pairs, *args: Scalar, expect: int | None = None
+    ) -> list[Row]:
         statement = self._statements[name]
         statement.source.check_call("pairs", len(args), 2)
         return self._run_narrow(statement, pairs, next(iter(pairs.items()), ()), args, expect)
 
-    def insert(self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]) -> None:
+    def insert(
+        self, table: Table, shared: Mapping[str, Scalar], each: Mapping[str, Sequence[Scalar]]
+    ) -> None:
         args = [*map(binding.exact, shared.values())]
         if not each:
             self.connection.execute(dialect.render_insert(table, tuple(shared), (), ()), args)
@@ -69,7 +77,9 @@ class SqliteDatabase(Database):
                 args.append(joined)
             fields.append(values)
         rows = (
-            dict(zip(keys, fields[0] if len(fields) == 1 else zip(*fields, strict=True), strict=True))
+            dict(
+                zip(keys, fields[0] if len(fields) == 1 else zip(*fields, strict=True), strict=True)
+            )
             if fields
             else keys
         )
@@ -94,15 +104,24 @@ class SqliteDatabase(Database):
         self.execute(f"PRAGMA user_version = {version:d}")
 
     def _run_narrow(
-        self, statement: Rendered, rows: Sequence[Any] | Pairs, first_row: Sequence[Any], args: Row, expect: int | None
+        self,
+        statement: Rendered,
+        rows: Sequence[Any] | Pairs,
+        first_row: Sequence[Any],
+        args: Row,
+        expect: int | None,
     ) -> list[Row]:
         if len(rows) == 1 and statement.single:
-            result = self.connection.execute(statement.single, (*args, *map(binding.exact, first_row)))
+            result = self.connection.execute(
+                statement.single, (*args, *map(binding.exact, first_row))
+            )
         else:
             result = self.connection.execute(statement.text, (*args, binding.to_json(rows)))
         if expect is not None:
             # libsql's rowcount can be stale, and RETURNING would cost as much as the update itself.
             ((changed,),) = self.connection.execute("SELECT changes()")
             if changed != expect:
-                raise AssertionError(f"{statement.source.name} changed {changed} rows, expected {expect}")
+                raise AssertionError(
+                    f"{statement.source.name} changed {changed} rows, expected {expect}"
+                )
         return result

@@ -1,7 +1,8 @@
 """Renders the shared statements for SQLite.
 
-libsql has no prepared statements and parses the SQL on every call. Rows are therefore bound as one JSON document,
-which keeps the SQL the same size for any number of rows. Blobs are concatenated into one extra parameter.
+libsql has no prepared statements and parses the SQL on every call. Rows are therefore bound as one
+JSON document, which keeps the SQL the same size for any number of rows. Blobs are concatenated into
+one extra parameter.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ from anvilmq_broker.store.db.statements import Statement
 from anvilmq_broker.store.job_columns import Table
 
 _SINGLE_ROW_REWRITES: Final = (
-    (re.compile(r"(?s)^((?:INSERT|REPLACE) .*?)SELECT (.*?)\s+FROM rows WHERE true"), r"\1VALUES (\2)"),
+    (
+        re.compile(r"(?s)^((?:INSERT|REPLACE) .*?)SELECT (.*?)\s+FROM rows WHERE true"),
+        r"\1VALUES (\2)",
+    ),
     (re.compile(r"(?s)^(UPDATE .*?)\s+FROM rows(?=\s+WHERE)"), r"\1"),
     (re.compile(r"\bIN \(SELECT (:[a-z_]+) FROM rows\)"), r"= \1"),
 )
@@ -35,7 +39,8 @@ class Rendered(msgspec.Struct, frozen=True):
     """A statement in SQLite syntax.
 
     Attributes:
-        single: A variant for exactly one row, which is faster to parse. Empty if none can be derived.
+        single: A variant for exactly one row, which is faster to parse. Empty if none can be
+            derived.
         blobs: Positions of the blob fields in a row.
     """
 
@@ -64,11 +69,14 @@ def render(statement: Statement) -> Rendered:
 
 
 @functools.lru_cache(maxsize=MAX_CACHED_INSERTS)
-def render_insert(table: Table, shared: tuple[str, ...], like_key: tuple[str, ...], others: tuple[str, ...]) -> str:
+def render_insert(
+    table: Table, shared: tuple[str, ...], like_key: tuple[str, ...], others: tuple[str, ...]
+) -> str:
     """Generate an INSERT. The tables are STRICT, so they convert the floats and strings that stand for integers.
 
-    The parameters are the shared values, the concatenated blobs of each other blob column, and the rows as JSON.
-    The rows are a list of keys if there are no other columns. Otherwise they map each key to the other values.
+    The parameters are the shared values, the concatenated blobs of each other blob column, and the
+    rows as JSON. The rows are a list of keys if there are no other columns. Otherwise they map each
+    key to the other values.
 
     Args:
         shared: The columns that have the same value in every row.
@@ -77,12 +85,19 @@ def render_insert(table: Table, shared: tuple[str, ...], like_key: tuple[str, ..
     """
     names = ", ".join(table.columns[name].name for name in (*shared, *like_key, *others))
     # A cast converts a shared integer once, instead of once per row.
-    values = ["CAST(? AS INTEGER)" if like_key and table.columns[name].type == "int" else "?" for name in shared]
+    values = [
+        "CAST(? AS INTEGER)" if like_key and table.columns[name].type == "int" else "?"
+        for name in shared
+    ]
     values += ["key" if others else "value"] * len(like_key)
     for index, name in enumerate(others):
         value = "value" if len(others) == 1 else f"(value ->> {index})"
         is_blob = table.columns[name].type == "blob"
-        values.append(f"substr(?, {value} >> {LENGTH_BITS}, {value} & {(1 << LENGTH_BITS) - 1})" if is_blob else value)
+        values.append(
+            f"substr(?, {value} >> {LENGTH_BITS}, {value} & {(1 << LENGTH_BITS) - 1})"
+            if is_blob
+            else value
+        )
     if not like_key:
         return f"INSERT INTO {table.name} ({names}) VALUES ({', '.join(values)})"  # noqa: S608
     source = "(SELECT key, value FROM json_each(?) LIMIT -1)" if len(others) > 2 else _NARROW
@@ -96,11 +111,15 @@ def _bind_rows(sql: str, params: dict[str, str], row: dict[str, str], shape: str
     field = 0
     for name, kind in row.items():
         if shape == "pairs" and not field:
-            expressions[name] = "CAST(rows.key AS INTEGER)" if kind in ("int", "small") else "rows.key"
+            expressions[name] = (
+                "CAST(rows.key AS INTEGER)" if kind in ("int", "small") else "rows.key"
+            )
         elif shape != "rows":
             expressions[name] = "rows.value"
         elif kind == "blob":
-            expressions[name] = f"substr(?{blobs}, rows.value ->> {field}, rows.value ->> {field + 1})"
+            expressions[name] = (
+                f"substr(?{blobs}, rows.value ->> {field}, rows.value ->> {field + 1})"
+            )
         else:
             expressions[name] = f"(rows.value ->> {field})"
         field += 2 if kind == "blob" else 1
@@ -113,7 +132,11 @@ def _for_one_row(sql: str, params: dict[str, str]) -> str:
     for pattern, replacement in _SINGLE_ROW_REWRITES:
         sql = pattern.sub(replacement, sql)
     expressions = _placeholders(params)
-    return "" if statements.FROM_ROWS.search(sql) else statements.PARAM.sub(lambda match: expressions[match[1]], sql)
+    return (
+        ""
+        if statements.FROM_ROWS.search(sql)
+        else statements.PARAM.sub(lambda match: expressions[match[1]], sql)
+    )
 
 
 def _placeholders(params: dict[str, str]) -> dict[str, str]:

@@ -21,7 +21,8 @@ class MemoryDatabase(SqliteDatabase):
         weakref.finalize(self, self.connection.close)
 
     def open(self) -> int:
-        # Applications open one for each of their tests, and copying the schema is much faster than migrating.
+        # Applications open one for each of their tests, and copying the schema is much faster than
+        # migrating.
         if isinstance(self.connection, StdlibConnection) and self.schema_version() == 0:
             _migrated().copy_to(self.connection)
         return super().open()

@@ -24,7 +24,8 @@ _NEEDS_NAMED_ARGUMENTS: Final = (3, 12) <= sys.version_info < (3, 12, 4)
 def is_libsql() -> bool:
     """Return whether the sqlite3 module is linked to libSQL.
 
-    This tries an extension to the SQL syntax, because a patched SQLite can report the same source ID as libSQL.
+    This tries an extension to the SQL syntax, because a patched SQLite can report the same source
+    ID as libSQL.
     """
     with closing(sqlite3.connect(":memory:")) as connection:
         try:
@@ -65,10 +66,14 @@ class StdlibConnection(Connection):
                 "with a newer SQLite, such as one from `uv python install`",
             )
         self.driver = "sqlite3+libsql" if is_libsql() else "sqlite3"
-        return sqlite3.connect(path, isolation_level=None, check_same_thread=False, cached_statements=512, uri=True)
+        return sqlite3.connect(
+            path, isolation_level=None, check_same_thread=False, cached_statements=512, uri=True
+        )
 
     def _fetch(self, sql: str, args: Sequence[Scalar]) -> list[Row]:
         connection: sqlite3.Connection = self._inner
         if _NEEDS_NAMED_ARGUMENTS and "?1" in sql:
-            return connection.execute(sql, {str(number): arg for number, arg in enumerate(args, 1)}).fetchall()
+            return connection.execute(
+                sql, {str(number): arg for number, arg in enumerate(args, 1)}
+            ).fetchall()
         return connection.execute(sql, args).fetchall()

@@ -29,11 +29,16 @@ class SqliteTables:
         """Return all tables, each after the tables that it references."""
         query = self._connection.execute
         order = TopologicalSorter[str]()
-        for (name,) in query("SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"):
+        for (name,) in query(
+            "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
+        ):
             parents = query('SELECT "table" FROM pragma_foreign_key_list(?)', (name,))
             order.add(name, *(parent for (parent,) in parents if parent != name))
         return [
-            Table(name, *zip(*query("SELECT name, type FROM pragma_table_info(?)", (name,)), strict=True))
+            Table(
+                name,
+                *zip(*query("SELECT name, type FROM pragma_table_info(?)", (name,)), strict=True),
+            )
             for name in order.static_order()
         ]
 
@@ -41,7 +46,8 @@ class SqliteTables:
         return self._connection.stream(f"SELECT {table.column_list} {table.from_clause}")
 
     def clear(self, tables: Sequence[Table]) -> None:
-        # Without these two features, SQLite frees a table's pages instead of copying each one to the log.
+        # Without these two features, SQLite frees a table's pages instead of copying each one to
+        # the log.
         self.db.execute("PRAGMA secure_delete = OFF")
         self.db.execute("PRAGMA foreign_keys = OFF")
         for table in reversed(tables):
@@ -54,13 +60,19 @@ class SqliteTables:
         remaining = iter(rows)
         for first in remaining:
             self.db.begin()
-            self._connection.execute_many(sql, chain([first], islice(remaining, _ROWS_PER_COMMIT - 1)))
+            self._connection.execute_many(
+                sql, chain([first], islice(remaining, _ROWS_PER_COMMIT - 1))
+            )
             self.db.commit()
 
     def last_scheduler_id(self) -> int:
-        ((last_id,),) = self.db.execute("SELECT max(seq) FROM sqlite_sequence WHERE name = 'schedulers'")
+        ((last_id,),) = self.db.execute(
+            "SELECT max(seq) FROM sqlite_sequence WHERE name = 'schedulers'"
+        )
         return last_id or 0
 
     def restore_id_generators(self, last_scheduler_id: int) -> None:
         self.db.execute("DELETE FROM sqlite_sequence WHERE name = 'schedulers'")
-        self._connection.execute("INSERT INTO sqlite_sequence VALUES ('schedulers', ?)", (last_scheduler_id,))
+        self._connection.execute(
+            "INSERT INTO sqlite_sequence VALUES ('schedulers', ?)", (last_scheduler_id,)
+        )

@@ -39,7 +39,9 @@ _deduplication_of: Final = attrgetter("deduplication")
 def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
     """Execute consecutive AddJobs commands in order."""
     results: list[Applied] = []
-    for deduplicates, run in groupby(group, lambda command: any(map(_deduplication_of, command.jobs))):
+    for deduplicates, run in groupby(
+        group, lambda command: any(map(_deduplication_of, command.jobs))
+    ):
         batches = list(run)
         results += _add_batches(tx, batches) if deduplicates else batch_writer.add_jobs(tx, batches)
     return results
@@ -78,7 +80,9 @@ def _add_items(tx: Transaction, command: AddJobs) -> Applied | Rejection:
             replaced[index] = outcome.replaced[0]
         states += outcome.states
         effects += more
-    assert tx.staged.next_number == first + len(states), "the jobs of a batch have consecutive numbers"
+    assert tx.staged.next_number == first + len(states), (
+        "the jobs of a batch have consecutive numbers"
+    )
     response = AddedJobs(first, tx.now_ms, earlier, rejected, replaced=replaced or None)
     if command.producer_id:
         batch_writer.store_response(tx, command.producer_id, command.seq, response)
@@ -97,7 +101,10 @@ class _Snapshot:
         }
         self.reservations = reservation_rows.load(tx.db, sorted(keys), tx.now_ms)
         numbers = [
-            ref.number for stored in self.reservations.values() for ref in (stored.holder, stored.pending) if ref
+            ref.number
+            for stored in self.reservations.values()
+            for ref in (stored.holder, stored.pending)
+            if ref
         ]
         self.jobs = {job.number: job for job in tx.load_many(numbers)}
 
@@ -123,7 +130,8 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
 
     def __init__(self, tx: Transaction, command: AddJobs, snapshot: _Snapshot) -> None:
         super().__init__(tx)
-        # A later item can replace an earlier one, so no job starts until the dispatcher runs in this transaction.
+        # A later item can replace an earlier one, so no job starts until the dispatcher runs in
+        # this transaction.
         self._take_slot = protocol.no_slot
         self._command = command
         self._snapshot = snapshot
@@ -147,7 +155,9 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
                 rejected.append(replace(rejection, index=index))
                 if command.atomic:
                     return rejected[0]
-        response = AddedJobs(first, self._tx.now_ms, self._earlier, rejected, replaced=self._replaced or None)
+        response = AddedJobs(
+            first, self._tx.now_ms, self._earlier, rejected, replaced=self._replaced or None
+        )
         if command.producer_id:
             self._new_responses[command.producer_id] = (command.seq, response)
         self._write()
@@ -169,13 +179,24 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
 
     def _deduplicate(self, index: int, new: NewJob, option: Deduplication) -> Rejection | None:
         tx = self._tx
-        key, ref = (tx.get_or_create_queue(new.queue).id, option.id), JobRef(tx.staged.next_number, tx.now_ms)
+        key, ref = (
+            (tx.get_or_create_queue(new.queue).id, option.id),
+            JobRef(tx.staged.next_number, tx.now_ms),
+        )
         current = self._changed.get(key) or self._snapshot.reservations.get(key)
         holder = self._known.get(current.holder.number) if current else None
         decision = deduplication.decide(option, ref, current, holder, tx.now_ms)
         reservation = decision.reservation
         if decision.duplicate:
-            self._drop(new, Earlier(index, reservation.holder, holder.state if holder else 0, MatchedBy.DEDUPLICATION))
+            self._drop(
+                new,
+                Earlier(
+                    index,
+                    reservation.holder,
+                    holder.state if holder else 0,
+                    MatchedBy.DEDUPLICATION,
+                ),
+            )
             if new.key and not new.singleton:
                 self._put_receipt(new, reservation.holder, holder)
         else:
@@ -208,7 +229,9 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
 
     def _drop(self, new: NewJob, entry: Earlier) -> None:
         self._earlier.append(entry)
-        self._counts[new.queue]["deduplicated" if entry.matched_by is MatchedBy.DEDUPLICATION else "existing"] += 1
+        self._counts[new.queue][
+            "deduplicated" if entry.matched_by is MatchedBy.DEDUPLICATION else "existing"
+        ] += 1
         self._duplicates.append((new, entry))
 
     def _replace(self, index: int, job: Job) -> None:
@@ -222,12 +245,16 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
     def _put_receipt(self, new: NewJob, ref: JobRef, holder: Job | None) -> None:
         """Store a dropped duplicate's idempotency key, so that a retry creates no job once deduplication has ended."""
         queue, now = self._tx.get_or_create_queue(new.queue), self._tx.now_ms
-        # When a job finishes, it sets the expiry time of its own idempotency key only. Any other key that refers to the
-        # job needs an expiry time now.
+        # When a job finishes, it sets the expiry time of its own idempotency key only. Any other
+        # key that refers to the job needs an expiry time now.
         is_own = holder and not holder.terminal and (holder.name, holder.key) == (new.name, new.key)
-        expires_at = None if is_own else now + policies.merge(new.policy, queue.defaults).receipt_ttl_ms
+        expires_at = (
+            None if is_own else now + policies.merge(new.policy, queue.defaults).receipt_ttl_ms
+        )
         key = (new.queue, new.name, new.key)
-        self._receipts[key] = Receipt(*key, False, ref.number, ref.created_ms, new.digest, now, expires_at or 0)
+        self._receipts[key] = Receipt(
+            *key, False, ref.number, ref.created_ms, new.digest, now, expires_at or 0
+        )
         self._duplicate_receipts.append(
             (queue.id, new.name, new.key, ref.number, ref.created_ms, expires_at, new.digest)
         )
@@ -238,13 +265,22 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
         if self._duplicate_receipts:
             tx.db.run_rows("put_duplicate_receipts", self._duplicate_receipts, tx.now_ms)
         reservation_rows.save(tx.db, self._changed)
-        self._effects += removals.delete_all(tx, [self._known[ref.number] for ref in self._replaced.values()])
+        self._effects += removals.delete_all(
+            tx, [self._known[ref.number] for ref in self._replaced.values()]
+        )
         # The command can no longer be rejected, so the commands that follow it may see its changes.
         self._snapshot.reservations |= self._changed
         self._snapshot.jobs |= self._known.maps[0]
         for ref in self._replaced.values():
             del self._snapshot.jobs[ref.number]
         self._effects += [
-            protocol.Added(queue, count["added"], count["existing"], "api", count["deduplicated"], count["replaced"])
+            protocol.Added(
+                queue,
+                count["added"],
+                count["existing"],
+                "api",
+                count["deduplicated"],
+                count["replaced"],
+            )
             for queue, count in self._counts.items()
         ]

@@ -16,7 +16,12 @@ from anvilmq_broker.domain.queues import limits, receipt
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.cache import LastResponse
 from anvilmq_broker.store.handlers.adding import custom_ids, new_groups
-from anvilmq_broker.store.handlers.adding.job_writer import JobWriter, ReceiptKey, new_receipt, receipt_key
+from anvilmq_broker.store.handlers.adding.job_writer import (
+    JobWriter,
+    ReceiptKey,
+    new_receipt,
+    receipt_key,
+)
 from anvilmq_broker.store.handlers.adding.new_groups import NewGroups
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import bookkeeping
@@ -65,7 +70,9 @@ class AddJobsWriter(JobWriter):
         db = self._tx.db
         producer_ids = {command.producer_id for command in group if command.producer_id}
         if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
-            for producer, seq, response in db.run_each("get_producers", sorted({*unknown, *map(unscoped, unknown)})):
+            for producer, seq, response in db.run_each(
+                "get_producers", sorted({*unknown, *map(unscoped, unknown)})
+            ):
                 self._responses[producer] = (seq, _unpack_response(response))
         keyed = [new for command in group for new in command.jobs if new.key or new.custom_id]
         self._keyed = bool(keyed)
@@ -82,26 +89,39 @@ class AddJobsWriter(JobWriter):
         new_jobs, earlier, rejected = decided
         first = self._tx.staged.next_number
         effects: list[Effect] = []
-        self._take_slot = self._tx.take_slot if creation.start_in_order(new_jobs) else protocol.no_slot
+        self._take_slot = (
+            self._tx.take_slot if creation.start_in_order(new_jobs) else protocol.no_slot
+        )
         states = self._create(new_jobs, effects)
         if earlier:
             earlier = [_with_state(entry, first, states) for entry in earlier]
         response = AddedJobs(first, self._tx.now_ms, earlier, rejected)
         if command.producer_id:
-            self._responses[command.producer_id] = self._new_responses[command.producer_id] = (command.seq, response)
+            self._responses[command.producer_id] = self._new_responses[command.producer_id] = (
+                command.seq,
+                response,
+            )
         self._record_added(new_jobs, earlier, command, effects)
         return Applied(msgspec.structs.replace(response, states=states), effects)
 
-    def find_existing(self, index: int, new: NewJob, siblings: Siblings) -> Earlier | Rejection | None:
+    def find_existing(
+        self, index: int, new: NewJob, siblings: Siblings
+    ) -> Earlier | Rejection | None:
         """Return the job that has this idempotency key or else this custom ID, or reject a misused key.
 
-        Call this before deduplication and the size limit, so that a retried call cannot replace a newer job, extend a
-        debounce window, or fail because its own job filled the queue.
+        Call this before deduplication and the size limit, so that a retried call cannot replace a
+        newer job, extend a debounce window, or fail because its own job filled the queue.
         """
         if held := new.key and (siblings.receipts.get(receipt_key(new)) or self.find_receipt(new)):
             ref = receipt.deduplicate(held, new)
-            return ref if isinstance(ref, Rejection) else Earlier(index, ref, self._state_of(ref), MatchedBy.RECEIPT)
-        if match := new.custom_id and (siblings.ids.get((new.queue, new.custom_id)) or self.find_custom_id(new)):
+            return (
+                ref
+                if isinstance(ref, Rejection)
+                else Earlier(index, ref, self._state_of(ref), MatchedBy.RECEIPT)
+            )
+        if match := new.custom_id and (
+            siblings.ids.get((new.queue, new.custom_id)) or self.find_custom_id(new)
+        ):
             return Earlier(index, match.ref, match.state, MatchedBy.CUSTOM_ID)
         return None
 
@@ -120,7 +140,8 @@ class AddJobsWriter(JobWriter):
     def _replayed_response(self, command: AddJobs) -> AddedJobs | Rejection | None:
         producer = command.producer_id
         known = self._responses.get(producer) or self._tx.cached_response(producer)
-        # Fall back to a response that was stored under the producer ID without its identity tag (see `client_ids`).
+        # Fall back to a response that was stored under the producer ID without its identity tag
+        # (see `client_ids`).
         known = known or self._responses.get(unscoped(producer))
         if known is None:
             return None
@@ -131,7 +152,9 @@ class AddJobsWriter(JobWriter):
             return response
         return rejections.sequence_stale(command.producer_id, command.seq, seq)
 
-    def _classify(self, command: AddJobs) -> tuple[list[NewJob], list[Earlier], list[Rejection]] | Rejection:
+    def _classify(
+        self, command: AddJobs
+    ) -> tuple[list[NewJob], list[Earlier], list[Rejection]] | Rejection:
         if not self._keyed and not self._tx.has_size_limit(command.jobs):
             return command.jobs, [], []
         new_jobs: list[NewJob] = []
@@ -140,7 +163,9 @@ class AddJobsWriter(JobWriter):
         siblings = Siblings()
         capacity: dict[str, int] = {}
         for index, new in enumerate(command.jobs):
-            decision = self.find_existing(index, new, siblings) or self._reserve_capacity(new.queue, capacity)
+            decision = self.find_existing(index, new, siblings) or self._reserve_capacity(
+                new.queue, capacity
+            )
             if decision is None:
                 siblings.add(new, self._tx.staged.next_number + len(new_jobs), self._tx.now_ms)
                 new_jobs.append(new)
@@ -183,7 +208,8 @@ class AddJobsWriter(JobWriter):
             duplicates[new.queue] = duplicates.get(new.queue, 0) + 1
             self._duplicates.append((new, entry))
         effects += [
-            protocol.Added(queue, created[queue], duplicates.get(queue, 0)) for queue in {**created, **duplicates}
+            protocol.Added(queue, created[queue], duplicates.get(queue, 0))
+            for queue in {**created, **duplicates}
         ]
 
 

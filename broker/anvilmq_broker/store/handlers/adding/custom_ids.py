@@ -27,7 +27,11 @@ def load(tx: Transaction, jobs: Iterable[NewJob]) -> dict[Key, Match]:
 
     A finished job with no retention is only waiting to be pruned, so it gives up its ID instead.
     """
-    keys = {(queue.id, new.custom_id) for new in jobs if new.custom_id and (queue := tx.find_queue(new.queue))}
+    keys = {
+        (queue.id, new.custom_id)
+        for new in jobs
+        if new.custom_id and (queue := tx.find_queue(new.queue))
+    }
     matches: dict[Key, Match] = {}
     released = []
     for queue_id, custom_id, number, created_ms, state, finished_at, prune_at in (

@@ -20,7 +20,8 @@ class Rows(msgspec.Struct):
     """Rows of one table. A column that is in neither mapping has its default.
 
     Attributes:
-        each: Columns with one value per row, starting with the primary key. They take precedence over `shared`.
+        each: Columns with one value per row, starting with the primary key. They take precedence
+            over `shared`.
     """
 
     count: int
@@ -36,7 +37,9 @@ def write_jobs(db: Database, batches: list[Rows]) -> None:
         _write(db, JOBS, rows)
 
 
-def write_bodies(db: Database, numbers: list[int], jobs: list[NewJob], backoffs: list[bytes | None]) -> int:
+def write_bodies(
+    db: Database, numbers: list[int], jobs: list[NewJob], backoffs: list[bytes | None]
+) -> int:
     """Insert into `job_bodies`, and return the total size of the payloads."""
     payloads = [new.data for new in jobs]
     each: dict[str, Sequence[Scalar]] = {"job_id": numbers, "data": payloads, "backoff": backoffs}
@@ -56,7 +59,9 @@ def _merge(batches: list[Rows]) -> Rows:
         if name in names:
             values: list[Scalar] = []
             for rows in batches:
-                values += rows.each.get(name) or [rows.shared.get(name, column.default)] * rows.count
+                values += (
+                    rows.each.get(name) or [rows.shared.get(name, column.default)] * rows.count
+                )
             each[name] = values
     return Rows(sum([rows.count for rows in batches]), {}, each)
 
@@ -66,7 +71,9 @@ def _write(db: Database, table: Table, rows: Rows) -> None:
     for name, values in rows.each.items():
         first = values[0]
         # Comparing payloads could take longer than binding them.
-        if rows.count > 1 and (name == "data" or first != values[-1] or values.count(first) < rows.count):
+        if rows.count > 1 and (
+            name == "data" or first != values[-1] or values.count(first) < rows.count
+        ):
             each[name] = values
             shared.pop(name, None)
         elif first == table.columns[name].default:

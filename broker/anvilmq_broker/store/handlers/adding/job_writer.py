@@ -48,7 +48,9 @@ class Tree(NamedTuple):
     def node(self, index: int, first: JobRef) -> Node:
         """Describe a node for its worker. `first` is the job of the first node."""
         node, flow = self.nodes[index], self.positions[index].flow
-        parent = self.under if node.parent < 0 else JobRef(first.number + node.parent, first.created_ms)
+        parent = (
+            self.under if node.parent < 0 else JobRef(first.number + node.parent, first.created_ms)
+        )
         return Node(flow) if parent is None else Node(flow, node.key, [parent], node.on_failure)
 
 
@@ -78,7 +80,11 @@ class JobWriter:
     def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
         """Return a rejection if the queue cannot take another job in addition to `new` jobs not yet buffered."""
         limit = self._tx.size_limit(queue)
-        return limits.queue_full(queue, limit) if limit and self._unfinished(queue) + new >= limit else None
+        return (
+            limits.queue_full(queue, limit)
+            if limit and self._unfinished(queue) + new >= limit
+            else None
+        )
 
     def add_run(self, new: NewJob, origin: Origin, effects: list[Effect]) -> JobRef:
         """Buffer a job created by a scheduler."""
@@ -89,13 +95,18 @@ class JobWriter:
     def add_follow_ups(self) -> list[Effect]:
         """Write the staged follow-up jobs. Size limits do not apply, because a failure cannot be rejected."""
         staged, first = self._tx.staged, self._tx.staged.next_number
-        jobs, chains = [new for new, _ in staged.follow_ups], [chain for _, chain in staged.follow_ups]
+        jobs, chains = (
+            [new for new, _ in staged.follow_ups],
+            [chain for _, chain in staged.follow_ups],
+        )
         staged.follow_ups = []
         effects: list[Effect] = [protocol.Added(new.queue, 1, source="dead_letter") for new in jobs]
         self._take_slot = protocol.no_slot
         self._create(jobs, effects)
         self.flush()
-        self._tx.db.run_rows("set_failed_jobs", list(enumerate(map(dead_letters.encode, chains), first)))
+        self._tx.db.run_rows(
+            "set_failed_jobs", list(enumerate(map(dead_letters.encode, chains), first))
+        )
         return effects
 
     def prefetch_receipts(self, new_jobs: list[NewJob]) -> None:
@@ -191,9 +202,17 @@ class JobWriter:
         if self._receipt_rows:
             db.run_rows("put_receipts", list(self._receipt_rows.values()), tx.now_ms)
         if self._copied_failures:
-            errors = {number: error for shape, error in self._copied_failures.items() for number in shape.numbers()}
-            failures = [execution.fail_copy(job, errors[job.number], tx.context) for job in tx.load_many(list(errors))]
-            # The effects are dropped, because these jobs have no timers and did not fail in this broker.
+            errors = {
+                number: error
+                for shape, error in self._copied_failures.items()
+                for number in shape.numbers()
+            }
+            failures = [
+                execution.fail_copy(job, errors[job.number], tx.context)
+                for job in tx.load_many(list(errors))
+            ]
+            # The effects are dropped, because these jobs have no timers and did not fail in this
+            # broker.
             saving.save_all(tx, failures, copied=True)
 
     def _unfinished(self, name: str) -> int:
@@ -215,7 +234,8 @@ class JobWriter:
     ) -> bytes:
         """Give the jobs the next numbers, start or queue each one, and return their states.
 
-        `adjust` can change a job after the rules have created it. Such a job does not share its shape with earlier calls.
+        `adjust` can change a job after the rules have created it. Such a job does not share its
+        shape with earlier calls.
         """
         tx, take, states = self._tx, self._take_slot, bytearray()
         first = JobRef(tx.staged.next_number, tx.now_ms)
@@ -228,7 +248,14 @@ class JobWriter:
             if tree is not None:
                 position = tree.positions[index]
                 place = (position.flow.created_ms, not position.children, position.graph_flags)
-            key = (options_of(new), not new.group_id, not new.custom_id, place, origin is None, adjust)
+            key = (
+                options_of(new),
+                not new.group_id,
+                not new.custom_id,
+                place,
+                origin is None,
+                adjust,
+            )
             if key != previous:
                 previous = key
                 shape = self._shapes.get(key) or self._shapes.setdefault(
@@ -236,10 +263,12 @@ class JobWriter:
                 )
                 job, queue = shape.job, shape.queue
                 ready_at, is_due = job.ready_at_ms, job.state is State.WAITING
-                if job.expires_at_ms and lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms):
+                if job.expires_at_ms and lifecycle.has_expired(
+                    job.starts, job.expires_at_ms, tx.now_ms
+                ):
                     is_due = False
-                # Call can_start_directly even for a delayed job. It loads the queue's next ready time if necessary,
-                # which must happen before any rows are buffered for that queue.
+                # Call can_start_directly even for a delayed job. It loads the queue's next ready
+                # time if necessary, which must happen before any rows are buffered for that queue.
                 may_start = ready_at is not None and tx.can_start_directly(queue) and is_due
             if may_start:
                 slot = take(new.queue)
@@ -248,26 +277,36 @@ class JobWriter:
             else:
                 slot = None
             if slot is not None:
-                effects.append(shape.start((number, new, position, origin), slot, tree and tree.node(index, first)))
+                effects.append(
+                    shape.start(
+                        (number, new, position, origin), slot, tree and tree.node(index, first)
+                    )
+                )
                 states.append(_ACTIVE)
             else:
                 shape.enqueue((number, new, position, origin))
                 states.append(State.FAILED if new.history and new.history.failure else job.state)
                 if new.group_id:
-                    # This also keeps later jobs from starting directly, because they could overtake this one.
+                    # This also keeps later jobs from starting directly, because they could overtake
+                    # this one.
                     tx.touch_group(queue.id, new.group_id, 1)
                 elif ready_at is not None:
                     tx.mark_queued(queue, ready_at)
                     effects.append(protocol.Queued(new.queue, ready_at))
-                    # The following jobs of this shape wait behind this one, so they need no notice of their own.
+                    # The following jobs of this shape wait behind this one, so they need no notice
+                    # of their own.
                     ready_at, may_start = None, False
                 if job.expires_at_ms:
                     effects.append(protocol.Expires(number, job.created_ms, job.expires_at_ms))
             self._backoffs.append(shape.backoff)
             if new.key:
-                self._hold_key(new, number, queue.id, Holder(states[-1], position.flow if position else None))
+                self._hold_key(
+                    new, number, queue.id, Holder(states[-1], position.flow if position else None)
+                )
             if new.custom_id:
-                self._custom_ids[new.queue, new.custom_id] = custom_ids.Match(JobRef(number, tx.now_ms), states[-1])
+                self._custom_ids[new.queue, new.custom_id] = custom_ids.Match(
+                    JobRef(number, tx.now_ms), states[-1]
+                )
         return bytes(states)
 
     def _new_shape(
@@ -294,7 +333,14 @@ class JobWriter:
         key = receipt_key(new)
         self._holders[number] = holder
         self._receipts[key] = new_receipt(new, number, self._tx.now_ms)
-        self._receipt_rows[key] = (queue_id, new.name, new.key, int(new.singleton), number, new.digest)
+        self._receipt_rows[key] = (
+            queue_id,
+            new.name,
+            new.key,
+            int(new.singleton),
+            number,
+            new.digest,
+        )
 
 
 def receipt_key(new: NewJob) -> ReceiptKey:
@@ -302,4 +348,6 @@ def receipt_key(new: NewJob) -> ReceiptKey:
 
 
 def new_receipt(new: NewJob, number: int, now_ms: int) -> receipt.Receipt:
-    return receipt.Receipt(new.queue, new.name, new.key, new.singleton, number, now_ms, new.digest, now_ms)
+    return receipt.Receipt(
+        new.queue, new.name, new.key, new.singleton, number, now_ms, new.digest, now_ms
+    )

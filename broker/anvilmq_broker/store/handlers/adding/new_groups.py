@@ -42,9 +42,12 @@ class NewGroups:
         if not self._started:
             return
         tx, queue, count = self._tx, self._queue, len(self._started)
-        # These numbers put each group behind the groups that were added with it and are still waiting (rule 3.4).
+        # These numbers put each group behind the groups that were added with it and are still
+        # waiting (rule 3.4).
         sequences = dict(zip(self._started, tx.skip_numbers(count), strict=True))
-        tx.db.run_pairs("insert_served_groups", sequences, queue.id, tx.now_ms, int(GroupState.NO_BACKLOG))
+        tx.db.run_pairs(
+            "insert_served_groups", sequences, queue.id, tx.now_ms, int(GroupState.NO_BACKLOG)
+        )
         gate.adjust_count(tx, queue, GroupState.NO_BACKLOG, count)
 
 

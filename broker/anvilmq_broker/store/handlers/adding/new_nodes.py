@@ -49,7 +49,9 @@ class Validator:
                 return flow.with_node_path(rejection, nodes, index, field)
             if not bounded:
                 continue
-            if (full := self._writer.check_capacity(new.queue, self._queues[new.queue])) is not None:
+            if (
+                full := self._writer.check_capacity(new.queue, self._queues[new.queue])
+            ) is not None:
                 return full
             self._queues[new.queue] += 1
         return None
@@ -67,4 +69,8 @@ class Validator:
             return rejections.duplicate_key(new)
         self._keys.add(key)
         held = self._writer.find_receipt(new)
-        return receipt.reused(held, new, self._writer.flow_of_holder(held)) if held is not None else None
+        return (
+            receipt.reused(held, new, self._writer.flow_of_holder(held))
+            if held is not None
+            else None
+        )

@@ -42,7 +42,9 @@ _PER_JOB: Final = frozenset(
 )
 """Fields of NewJob that can differ within a shape, because the rules only copy them. `Shape` must copy them too."""
 
-options_of: Final = attrgetter(*(field for field in NewJob.__struct_fields__ if field not in _PER_JOB))
+options_of: Final = attrgetter(
+    *(field for field in NewJob.__struct_fields__ if field not in _PER_JOB)
+)
 """Returns the fields of a NewJob that determine its shape."""
 
 Member = tuple[int, NewJob, FlowPosition | None, Origin | None]
@@ -82,9 +84,13 @@ class Shape:
         self._waiting.append(member)
         if self.job.ready_at_ms == FRONT_READY_AT:
             # The rules have already given the first job its position.
-            self._fronts.append(self.job.ready_seq if member[0] == self.job.number else self._tx.context.front())
+            self._fronts.append(
+                self.job.ready_seq if member[0] == self.job.number else self._tx.context.front()
+            )
 
-    def start(self, member: Member, slot: protocol.Slot, node: Node | None = None) -> protocol.Started:
+    def start(
+        self, member: Member, slot: protocol.Slot, node: Node | None = None
+    ) -> protocol.Started:
         """Buffer a job that starts on an idle worker without entering the ready queue."""
         number, new, _, origin = member
         tx = self._tx
@@ -108,7 +114,15 @@ class Shape:
             content_type=new.content_type,
             priority=new.priority,
         )
-        if new.headers or new.labels or new.key or new.group_id or node or active.key or new.custom_id:
+        if (
+            new.headers
+            or new.labels
+            or new.key
+            or new.group_id
+            or node
+            or active.key
+            or new.custom_id
+        ):
             delivery = replace(
                 delivery, headers=new.headers, labels=new.labels, key=new.key, group_id=new.group_id,
                 order_key=creation.order_key(new, now), node=node, custom_id=new.custom_id,
@@ -125,7 +139,15 @@ class Shape:
         """Record the events and counts of the buffered jobs, and return their rows."""
         job, numbers = self.job, self.numbers()
         due = job.run_at_ms if job.state is State.DELAYED else 0
-        self._tx.log.add_run(events.Kind.ADDED, job.queue, job.name, job.state, 0, _events(job, numbers), due_at_ms=due)
+        self._tx.log.add_run(
+            events.Kind.ADDED,
+            job.queue,
+            job.name,
+            job.state,
+            0,
+            _events(job, numbers),
+            due_at_ms=due,
+        )
         rows = [self._rows(job, self._waiting)] if self._waiting else []
         return [*rows, self._started_rows()] if self._started else rows
 
@@ -133,7 +155,9 @@ class Shape:
         tx, active, workers = self._tx, self._active, [slot.worker_id for slot in self._slots]
         rows = self._rows(active, self._started)
         rows.each.update(
-            token=self._tokens, worker_id=workers, claim_id=[slot.claim_id or None for slot in self._slots]
+            token=self._tokens,
+            worker_id=workers,
+            claim_id=[slot.claim_id or None for slot in self._slots],
         )
         if active.group_id:
             # Only a group that runs one job at a time can start a job directly (see `new_groups`).
@@ -144,7 +168,13 @@ class Shape:
         for worker_id, numbers in by_worker.items():
             jobs = _events(active, numbers)
             tx.log.add_run(
-                events.Kind.STARTED, active.queue, active.name, active.state, self.job.state, jobs, worker_id
+                events.Kind.STARTED,
+                active.queue,
+                active.name,
+                active.state,
+                self.job.state,
+                jobs,
+                worker_id,
             )
         return rows
 
@@ -152,7 +182,10 @@ class Shape:
         tx = self._tx
         numbers, requests, positions, origins = zip(*members, strict=True)
         tx.count(self.queue.id, job.state, len(numbers))
-        each: dict[str, Sequence[Scalar]] = {"id": numbers, "priority": [new.priority for new in requests]}
+        each: dict[str, Sequence[Scalar]] = {
+            "id": numbers,
+            "priority": [new.priority for new in requests],
+        }
         if job.ready_at_ms is not None:
             each["ready_seq"] = self._fronts or numbers
         if job.group_id:
@@ -165,7 +198,9 @@ class Shape:
             each["level"] = [position.level for position in positions]
             each["pending"] = [position.children for position in positions]
         if job.origin is not None:
-            each["scheduler_id"], each["scheduler"], each["tick_ms"] = zip(*map(astuple, origins), strict=True)
+            each["scheduler_id"], each["scheduler"], each["tick_ms"] = zip(
+                *map(astuple, origins), strict=True
+            )
         return Rows(len(numbers), job_rows.to_columns(job, self.queue.id, self._flags), each)
 
 

@@ -12,7 +12,8 @@ class Ancestry:
     """The edges from some jobs up to the roots of their flows.
 
     Attributes:
-        owners: The ancestors that have the OWNER flag, which are graphs that decide when their children may start.
+        owners: The ancestors that have the OWNER flag, which are graphs that decide when their
+            children may start.
     """
 
     def __init__(self, tx: Transaction, jobs: Iterable[Job]) -> None:

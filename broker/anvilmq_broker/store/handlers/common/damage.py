@@ -31,9 +31,14 @@ def subject(created_ms: int, number: int, queue: str) -> str:
 
 def set_aside(tx: Transaction, number: int, error: Exception, name: str = "") -> list[Effect]:
     """Fail a job and report the error. A job that is too damaged to be failed is only reported."""
-    message = str(error) if isinstance(error, MissingSteps) else rejections.unexpected(error).message
+    message = (
+        str(error) if isinstance(error, MissingSteps) else rejections.unexpected(error).message
+    )
     effects = tx.contain(partial(_fail, tx, number, message))
-    return [Contained(name or f"job {number}", error), *([] if isinstance(effects, Exception) else effects)]
+    return [
+        Contained(name or f"job {number}", error),
+        *([] if isinstance(effects, Exception) else effects),
+    ]
 
 
 def _fail(tx: Transaction, number: int, message: str) -> list[Effect]:
@@ -42,13 +47,20 @@ def _fail(tx: Transaction, number: int, message: str) -> list[Effect]:
         return []
     # Nothing else would release the steps or items of a node that has no job.
     nodes = subtrees.descendants(tx, job) if job.is_jobless else []
-    changes, failure = saving.ChangeBuffer(tx, [job, *nodes]), lifecycle.fail_by_child(job, None, message, tx.context)
-    changes.apply(replace(failure, job=replace(failure.job, finish_reason=int(FinishReason.INTERNAL_ERROR))))
+    changes, failure = (
+        saving.ChangeBuffer(tx, [job, *nodes]),
+        lifecycle.fail_by_child(job, None, message, tx.context),
+    )
+    changes.apply(
+        replace(failure, job=replace(failure.job, finish_reason=int(FinishReason.INTERNAL_ERROR)))
+    )
     for node in nodes:
         if change := lifecycle.cancel(changes.jobs[node.number], message, tx.now_ms):
             changes.apply(change)
     cause = InterruptCause.CANCEL_REQUESTED if nodes else InterruptCause.LEASE_LOST
     interrupts = [
-        Interrupted(one.number, one.created_ms, one.token, cause, message) for one in (job, *nodes) if one.token
+        Interrupted(one.number, one.created_ms, one.token, cause, message)
+        for one in (job, *nodes)
+        if one.token
     ]
     return [*interrupts, *changes.write()]

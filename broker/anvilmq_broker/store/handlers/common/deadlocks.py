@@ -36,9 +36,17 @@ def check(tx: Transaction, parent: Job, nodes: Sequence[NewNode]) -> Rejection |
                 f"a call into group {nodes[index].job.group_id!r} would never start, because {cause}; "
                 "use another group, or run the work in a step"
             )
-            return flow.with_node_path(Rejection("INVALID_FIELD", message, "group_id"), nodes, index, "children")
+            return flow.with_node_path(
+                Rejection("INVALID_FIELD", message, "group_id"), nodes, index, "children"
+            )
         rows = tx.db.run_rows("awaited_groups", [(*group, index) for group, index in level.items()])
-        if not (level := {(queue, group): index for queue, group, index in rows if (queue, group) not in visited}):
+        if not (
+            level := {
+                (queue, group): index
+                for queue, group, index in rows
+                if (queue, group) not in visited
+            }
+        ):
             break
         visited |= level.keys()
     return None
@@ -48,10 +56,16 @@ def _blocked_groups(tx: Transaction, job: Job) -> set[_Group]:
     """Return the groups of a job, and of the jobs that are waiting for it in calls of their own."""
     holders = [job]
     while job.level > 1 and (edges := tx.db.run_each("ancestor_edges", [job.number])):
-        (parent,) = tx.load_many([next(parent for parent, child, *_ in edges if child == job.number)])
+        (parent,) = tx.load_many(
+            [next(parent for parent, child, *_ in edges if child == job.number)]
+        )
         if parent.terminal:
             break
         if job.called:
             holders.append(parent)
         job = parent
-    return {(tx.get_or_create_queue(holder.queue).id, holder.group_id) for holder in holders if holder.group_id}
+    return {
+        (tx.get_or_create_queue(holder.queue).id, holder.group_id)
+        for holder in holders
+        if holder.group_id
+    }

@@ -25,8 +25,13 @@ def delete_receipt(tx: Transaction, group: list[DeleteReceipt]) -> list[Applied]
     return [Applied(_free(tx, command, None), []) for command in group]
 
 
-def _free(tx: Transaction, command: ReleaseReceipt | DeleteReceipt, expected: JobRef | None) -> FreedReceipt:
-    queue, held = tx.find_queue(command.queue), find_receipt(tx, command.queue, command.name, command.key)
+def _free(
+    tx: Transaction, command: ReleaseReceipt | DeleteReceipt, expected: JobRef | None
+) -> FreedReceipt:
+    queue, held = (
+        tx.find_queue(command.queue),
+        find_receipt(tx, command.queue, command.name, command.key),
+    )
     if queue is None or held is None:
         return FreedReceipt(False)
     holder = JobRef(held.number, held.job_created_ms)
@@ -48,15 +53,21 @@ def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Release the singleton keys of finished jobs, and set when their other idempotency keys expire (rule 2.1)."""
     if singletons := [(*_key_of(tx, job), job.number) for job in jobs if job.key and job.singleton]:
         tx.db.run_rows("free_receipts", singletons)
-    if retained := [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]:
+    if retained := [
+        (*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton
+    ]:
         tx.db.run_rows("set_receipt_expiries", retained, tx.now_ms)
 
 
 def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Reacquire the singleton keys of retried jobs, and keep their other receipts from expiring."""
-    if singletons := [(*_key_of(tx, job), job.number, job.created_ms) for job in jobs if job.key and job.singleton]:
+    if singletons := [
+        (*_key_of(tx, job), job.number, job.created_ms) for job in jobs if job.key and job.singleton
+    ]:
         tx.db.run_rows("reacquire_keys", singletons, tx.now_ms, b"")
-    if retained := [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]:
+    if retained := [
+        (*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton
+    ]:
         tx.db.run_rows("clear_receipt_expiries", retained)
 
 
@@ -66,7 +77,9 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
     if not singletons:
         return {}
     holders: dict[tuple[int, str, str], JobRef] = {}
-    for queue_id, name, key, *columns in tx.db.run_rows("get_receipts", [key for key, _ in singletons]):
+    for queue_id, name, key, *columns in tx.db.run_rows(
+        "get_receipts", [key for key, _ in singletons]
+    ):
         held = job_rows.to_receipt(columns, tx.queue_name(queue_id), name, key)
         if held.live(tx.now_ms):
             holders[queue_id, name, key] = JobRef(held.number, held.job_created_ms)

@@ -22,7 +22,9 @@ def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
     target = tx.load(command.ref)
     if target is None:
         missing = DeletedJobs(0)
-        return Applied(missing if command.allow_missing else rejections.job_not_found(command.ref), [])
+        return Applied(
+            missing if command.allow_missing else rejections.job_not_found(command.ref), []
+        )
     if command.keep_for_parent and keep_for_parents(tx, [target]):
         return Applied(DeletedJobs(0), [])
     deleted = subtrees.load(tx, [target]).jobs
@@ -38,7 +40,11 @@ def keep_for_parents(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
     Retention deletes them once their parents no longer need them (rule 1.12).
     """
     children = {job.number: job for job in jobs if job.terminal and job.level > 1}
-    kept = {number for number, *_ in tx.db.run_each("outcomes_in_use", list(children))} if children else set()
+    kept = (
+        {number for number, *_ in tx.db.run_each("outcomes_in_use", list(children))}
+        if children
+        else set()
+    )
     for number, queue_id in tx.db.run_each("expire_jobs", sorted(kept)) if kept else []:
         if lifecycle.prune_at_ms(children[number]) is None:
             tx.count(queue_id, schema.own_counter(children[number].state), 1)
@@ -48,11 +54,19 @@ def keep_for_parents(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 def check(jobs: Sequence[Job], allowed: list[str] | None, *, force: bool) -> Rejection | None:
     """Return a rejection if one of the jobs is in an unauthorized queue, or needs `force` to be deleted."""
     active = (rejections.job_active(job) for job in jobs if job.token is not None)
-    cleanups = (rejections.cleanup_pending(job) for job in jobs if job.graph_flags & CLEANUP and not job.terminal)
-    return queue_scope.check(jobs, allowed) or (None if force else next(active, None) or next(cleanups, None))
+    cleanups = (
+        rejections.cleanup_pending(job)
+        for job in jobs
+        if job.graph_flags & CLEANUP and not job.terminal
+    )
+    return queue_scope.check(jobs, allowed) or (
+        None if force else next(active, None) or next(cleanups, None)
+    )
 
 
-def find_blocked(trees: subtrees.Subtrees, allowed: list[str] | None, *, force: bool) -> dict[int, Rejection]:
+def find_blocked(
+    trees: subtrees.Subtrees, allowed: list[str] | None, *, force: bool
+) -> dict[int, Rejection]:
     """Return a rejection for each job that cannot be deleted, or that has a descendant that cannot."""
     blocked: dict[int, Rejection] = {}
     for job in reversed(trees.jobs):
@@ -75,7 +89,9 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     saving.note_finished_steps(tx, unfinished)
     for job in jobs:
         effects += _release_resources(tx, job)
-    removed_jobs.remember(tx, [job.number for job in jobs if job.custom_id or job.policy.keep_completed is not None])
+    removed_jobs.remember(
+        tx, [job.number for job in jobs if job.custom_id or job.policy.keep_completed is not None]
+    )
     for row in tx.db.run_each("remove_jobs", [job.number for job in jobs]):
         pins.uncount(tx, *row)
     return effects
@@ -89,7 +105,11 @@ def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
         cause = InterruptCause.REMOVED
         effects.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause))
         no_outcome = 0  # The metrics do not count the interrupted attempt.
-        effects.append(protocol.Freed(job.queue, job.name, job.number, job.token, no_outcome, job.started_at_ms))
+        effects.append(
+            protocol.Freed(
+                job.queue, job.name, job.number, job.token, no_outcome, job.started_at_ms
+            )
+        )
         tx.staged.ended.add(job.token)
     log_removal(job, tx.log)
     if job.deduplication is not None and not job.terminal:

@@ -28,13 +28,17 @@ def release(tx: Transaction, command: ReleaseDeduplication) -> Applied:
     if command.expected not in (None, current.holder):
         return Applied(ReleasedDeduplication(False, current.holder), [])
     reservation_rows.save(tx.db, {(queue.id, command.id): None})
-    return Applied(ReleasedDeduplication(True), _queue_pending(tx, [current.pending.number] if current.pending else []))
+    return Applied(
+        ReleasedDeduplication(True),
+        _queue_pending(tx, [current.pending.number] if current.pending else []),
+    )
 
 
 def release_ended(tx: Transaction) -> list[Effect]:
     """Update the deduplication IDs of the jobs that a handler finished or deleted.
 
-    This runs after the handler, which could otherwise overwrite a pending job with a copy that it loaded earlier.
+    This runs after the handler, which could otherwise overwrite a pending job with a copy that it
+    loaded earlier.
     """
     ended, tx.staged.ended_deduplicated = tx.staged.ended_deduplicated, []
     keyed = [(_key_of(tx, job), job) for job in ended]
@@ -46,7 +50,12 @@ def release_ended(tx: Transaction) -> list[Effect]:
             changes[key] = after
     reservation_rows.save(tx.db, changes)
     return _queue_pending(
-        tx, [new.holder.number for key, new in changes.items() if new and new.holder == before[key].pending]
+        tx,
+        [
+            new.holder.number
+            for key, new in changes.items()
+            if new and new.holder == before[key].pending
+        ],
     )
 
 
@@ -67,7 +76,8 @@ def restore(tx: Transaction, jobs: Sequence[Job]) -> None:
 
 
 def _needed_for_retry(tx: Transaction, jobs: Sequence[Job]) -> list[tuple[Key, Reservation]]:
-    # Throttle and debounce windows limit how often jobs are added, so a retry neither checks nor restarts them.
+    # Throttle and debounce windows limit how often jobs are added, so a retry neither checks nor
+    # restarts them.
     return [
         (_key_of(tx, job), deduplication.reserve(job.deduplication, job.ref, tx.now_ms))
         for job in jobs
@@ -77,7 +87,9 @@ def _needed_for_retry(tx: Transaction, jobs: Sequence[Job]) -> list[tuple[Key, R
 
 def _queue_pending(tx: Transaction, numbers: list[int]) -> list[Effect]:
     effects: list[Effect] = []
-    pairs = [(job, deduplication.promote_successor(job, tx.now_ms)) for job in tx.load_many(numbers)]
+    pairs = [
+        (job, deduplication.promote_successor(job, tx.now_ms)) for job in tx.load_many(numbers)
+    ]
     if pairs:
         saving.save_without_events(tx, pairs)
     for _, job in pairs:

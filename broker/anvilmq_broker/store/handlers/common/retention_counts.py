@@ -1,6 +1,7 @@
 """Notices when finished jobs exceed a retention count, and stores the retention that workers send (rule 1.18).
 
-The jobs are deleted by the next batch, so that the calls that are waiting for their results can read them first.
+The jobs are deleted by the next batch, so that the calls that are waiting for their results can
+read them first.
 """
 
 from __future__ import annotations
@@ -48,12 +49,22 @@ def check(tx: Transaction, jobs: Iterable[Finished]) -> list[Effect]:
     return [OverCount(Trim(exceeded, unwanted))] if exceeded or unwanted else []
 
 
-def set_default(tx: Transaction, numbers: list[int], state: int, retention: Retention) -> list[Effect]:
+def set_default(
+    tx: Transaction, numbers: list[int], state: int, retention: Retention
+) -> list[Effect]:
     """Give a retention to the jobs that have finished in this state and have none for it."""
-    rows = tx.db.run_each("set_retention", numbers, state, retention.age_ms, retention.count, retention.prune_after_ms)
+    rows = tx.db.run_each(
+        "set_retention", numbers, state, retention.age_ms, retention.count, retention.prune_after_ms
+    )
     if retention.prune_after_ms is not None:
         for _, queue_id in rows:
             tx.count(queue_id, schema.own_counter(state), 1)
     if retention.count is None:
         return []
-    return check(tx, [(number, tx.queue_name(queue_id), state, retention.count) for number, queue_id in sorted(rows)])
+    return check(
+        tx,
+        [
+            (number, tx.queue_name(queue_id), state, retention.count)
+            for number, queue_id in sorted(rows)
+        ],
+    )

@@ -20,7 +20,13 @@ from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.ready_queue import UNKNOWN
-from anvilmq_broker.store.rows import graph_rows, job_rows, scheduler_results, template_results, template_uses
+from anvilmq_broker.store.rows import (
+    graph_rows,
+    job_rows,
+    scheduler_results,
+    template_results,
+    template_uses,
+)
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -34,11 +40,15 @@ def save(tx: Transaction, change: Change) -> list[Effect]:
 def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False) -> list[Effect]:
     """Save changes in bulk and return their effects. Unlike `save`, this does not update parents.
 
-    `copied` means that the jobs were imported from another system. Their failures then halt no group, and add no
-    follow-up job.
+    `copied` means that the jobs were imported from another system. Their failures then halt no
+    group, and add no follow-up job.
     """
-    # A successor is a job that must stay out of the ready queue until its running duplicate finishes.
-    changes = [deduplication.keep_as_successor(change) if change.job.successor else change for change in changes]
+    # A successor is a job that must stay out of the ready queue until its running duplicate
+    # finishes.
+    changes = [
+        deduplication.keep_as_successor(change) if change.job.successor else change
+        for change in changes
+    ]
     # A job can change several times. Its row goes straight from the first state to the last.
     earliest = {change.job.number: change.before for change in reversed(changes)}
     latest = {change.job.number: change.job for change in changes}
@@ -53,7 +63,8 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     for change in changes:
         _update_derived_state(tx, change)
         effects += protocol.effects_of(change)
-    # A finished root (level 1) ends a flow, whose outcome is recorded on its template if it has one.
+    # A finished root (level 1) ends a flow, whose outcome is recorded on its template if it has
+    # one.
     root_states = {job.number: int(job.state) for job in finished if job.level == 1}
     failed = [job for job in finished if job.state is State.FAILED]
     effects += template_results.record(tx.db, root_states, tx.now_ms, failed)
@@ -66,10 +77,13 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
 def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
     """Add the attempts that have ended to their jobs' histories, and trim histories that have grown too long.
 
-    A step that has finished because its handler no longer exists also stops being optional, so that it fails its graph.
+    A step that has finished because its handler no longer exists also stops being optional, so that
+    it fails its graph.
     """
     ends = [
-        (change.job, change.attempt_end) for change in changes if change.attempt_end and _belongs_in_history(change)
+        (change.job, change.attempt_end)
+        for change in changes
+        if change.attempt_end and _belongs_in_history(change)
     ]
     if not ends:
         return
@@ -87,9 +101,10 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
 def _belongs_in_history(change: Change) -> bool:
     """Return whether to store an ended attempt in its job's history.
 
-    Two kinds recur often, and are left out so that they do not push the job's errors out of the limited history. One is
-    a durable handler suspending itself to wait. The other is a worker releasing a job that was already on hold and stays
-    so, for example because the handler's code still does not match the job's checkpoints.
+    Two kinds recur often, and are left out so that they do not push the job's errors out of the
+    limited history. One is a durable handler suspending itself to wait. The other is a worker
+    releasing a job that was already on hold and stays so, for example because the handler's code
+    still does not match the job's checkpoints.
     """
     assert change.attempt_end is not None
     if change.attempt_end.record.outcome == AttemptOutcome.SUSPENDED:
@@ -101,7 +116,9 @@ def _belongs_in_history(change: Change) -> bool:
 
 def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
     rows = [
-        (change.job.number, change.result_content_type or None, change.result) for change in changes if change.result
+        (change.job.number, change.result_content_type or None, change.result)
+        for change in changes
+        if change.result
     ]
     if rows:
         tx.db.run_rows("insert_results", rows)
@@ -123,7 +140,9 @@ def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
 
 def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
     """Save (before, after) pairs without treating them as transitions. The jobs become ineligible for bulk completion."""
-    saved = tx.db.run_rows("save_jobs", [job_rows.changed_row(before, after) for before, after in pairs], tx.now_ms)
+    saved = tx.db.run_rows(
+        "save_jobs", [job_rows.changed_row(before, after) for before, after in pairs], tx.now_ms
+    )
     if len(saved) != len(pairs):
         raise AssertionError("a job changed between being loaded and being saved")
     tx.staged.ended.update(before.token for before, _ in pairs if before.token is not None)
@@ -131,7 +150,8 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
         if before.on_hold and not after.on_hold:
             tx.db.run("clear_blocked", after.number)
         if after.group_id:
-            # Saving removed the job from the ready queue. `groups.gate` puts it back if it is next in its group.
+            # Saving removed the job from the ready queue. `groups.gate` puts it back if it is next
+            # in its group.
             queue = tx.get_or_create_queue(after.queue)
             tx.mark_dequeued(queue, before)
             tx.touch_group(queue.id, after.group_id, 0 if after.terminal else 1)
@@ -140,11 +160,15 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
 def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Note finished jobs, so that this transaction later frees their concurrency slots and advances their dependents.
 
-    The graphs among them also stop counting as users of their templates, which frees any old revisions kept for them.
+    The graphs among them also stop counting as users of their templates, which frees any old
+    revisions kept for them.
     """
     tx.staged.ended_watches |= tx.watched_by_run_slots(job.number for job in jobs)
-    # A nested graph has the OWNER flag. A top-level graph may lack it, but is a root (level 1) that no worker runs.
-    graphs = [job.number for job in jobs if job.graph_flags & OWNER or (job.is_jobless and job.level == 1)]
+    # A nested graph has the OWNER flag. A top-level graph may lack it, but is a root (level 1) that
+    # no worker runs.
+    graphs = [
+        job.number for job in jobs if job.graph_flags & OWNER or (job.is_jobless and job.level == 1)
+    ]
     template_uses.end(tx.db, graphs)
     tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level > 1]
 
@@ -152,9 +176,12 @@ def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
     """Prepare a follow-up job, which reports the failure, for each failed job whose queue has dead-letter settings.
 
-    They are only staged here, and added after the current command, which may be in the middle of numbering its own jobs.
+    They are only staged here, and added after the current command, which may be in the middle of
+    numbering its own jobs.
     """
-    settings = {job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed}
+    settings = {
+        job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed
+    }
     followed = {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}
     if not followed:
         return
@@ -162,7 +189,9 @@ def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
     # A failed job that is itself a follow-up passes on the chain of failures that led to it.
     chains = records.chains_of(tx.db, list(followed))
     for number, job in followed.items():
-        follow_up = dead_letters.follow_up(job, bodies[number], chains.get(number), settings[job.queue])
+        follow_up = dead_letters.follow_up(
+            job, bodies[number], chains.get(number), settings[job.queue]
+        )
         if follow_up:
             tx.staged.follow_ups.append(follow_up)
 
@@ -170,7 +199,8 @@ def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
 def _update_derived_state(tx: Transaction, change: Change) -> None:
     """Update the job counts, the event log and the queue's cached next ready time for a saved change.
 
-    A job that has finished is also staged, so that its deduplication ID is updated and the job that called it is woken.
+    A job that has finished is also staged, so that its deduplication ID is updated and the job that
+    called it is woken.
     """
     before = change.before
     after = change.job
@@ -219,8 +249,12 @@ class ChangeBuffer(JobGraph):
         edges: dict[int, dict[int, flow.Edge]] = {}
         if children := [job.number for job in jobs if job.level > 1]:
             for parent, child, key, policy, held in tx.db.run_each("ancestor_edges", children):
-                edges.setdefault(child, {})[parent] = flow.Edge(key, ChildFailure(policy), bool(held))
-        ancestors = {parent for parents in edges.values() for parent in parents} - {job.number for job in jobs}
+                edges.setdefault(child, {})[parent] = flow.Edge(
+                    key, ChildFailure(policy), bool(held)
+                )
+        ancestors = {parent for parents in edges.values() for parent in parents} - {
+            job.number for job in jobs
+        }
         super().__init__([*jobs, *tx.load_many(sorted(ancestors))], edges, tx.context)
 
     def find(self, ref: JobRef | LeaseRef | Settlement) -> Job | None:
@@ -234,9 +268,13 @@ class ChangeBuffer(JobGraph):
         effects = save_all(tx, self.changes) if self.changes else []
         if self.pending:
             tx.db.run_pairs("set_pending", self.pending)
-            tx.staged.graph_nodes.update(number for number in self.pending if _may_proceed(self.jobs[number]))
+            tx.staged.graph_nodes.update(
+                number for number in self.pending if _may_proceed(self.jobs[number])
+            )
         if self.held:
-            tx.db.run_rows("set_edges_held", [(*edge, int(held)) for edge, held in self.held.items()])
+            tx.db.run_rows(
+                "set_edges_held", [(*edge, int(held)) for edge, held in self.held.items()]
+            )
         if self.released:
             tx.db.run_each("free_all_edges", sorted(self.released))
         nodes = (change.job for change in self.changes if change.job.flow is not None)

@@ -1,7 +1,7 @@
 """Records the children that a handler calls (rule 10.5).
 
-A caller does not wait for these children in `waiting_children`, which would unblock its group. Their edges are therefore
-not held, and `suspensions.wake_callers` wakes the caller instead.
+A caller does not wait for these children in `waiting_children`, which would unblock its group.
+Their edges are therefore not held, and `suspensions.wake_callers` wakes the caller instead.
 """
 
 from __future__ import annotations
@@ -35,15 +35,20 @@ def record(tx: Transaction, caller: Job, children: dict[str, JobRef]) -> None:
     saving.save_without_events(tx, [(job, replace(job, called=True)) for job in jobs])
     tx.db.run_rows("set_edges_held", [(caller.number, job.number, 0) for job in jobs])
     ledger = Ledger(tx, [caller.number])
-    ledger.add(caller.number, [Checkpoint(Kind.CALL, key, child=child) for key, child in children.items()])
+    ledger.add(
+        caller.number, [Checkpoint(Kind.CALL, key, child=child) for key, child in children.items()]
+    )
     ledger.write()
 
 
 def called_jobs(tx: Transaction, job: Job) -> list[Job]:
     """Return the jobs that a durable handler has called, with their descendants. A restart deletes them (rule 10.6)."""
-    # Each call has a checkpoint that names the child job. The saved results of steps are not needed.
+    # Each call has a checkpoint that names the child job. The saved results of steps are not
+    # needed.
     checkpoints = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
-    children = tx.load_many([checkpoint.child.number for checkpoint in checkpoints if checkpoint.child])
+    children = tx.load_many(
+        [checkpoint.child.number for checkpoint in checkpoints if checkpoint.child]
+    )
     called: list[Job] = []
     while children:
         trees = subtrees.load(tx, children)

@@ -21,10 +21,14 @@ _FAILURES: Final = (Kind.STEP_FAILURE, Kind.CALL)
 
 def discard(tx: Transaction, job: Job, names: Sequence[str]) -> None:
     """Discard the failures that a run ended with. If the job has failed, only mark them for a manual retry."""
-    stored = checkpoint_rows.find(tx.db, [(job.number, kind, name) for name in set(names) for kind in _FAILURES])
+    stored = checkpoint_rows.find(
+        tx.db, [(job.number, kind, name) for name in set(names) for kind in _FAILURES]
+    )
     failures = [checkpoint for checkpoint in stored.values() if checkpoint.status is Status.FAILED]
     if job.terminal:
-        checkpoint_rows.put(tx.db, [(job.number, checkpoints.with_details(old, ended_job=True)) for old in failures])
+        checkpoint_rows.put(
+            tx.db, [(job.number, checkpoints.with_details(old, ended_job=True)) for old in failures]
+        )
     else:
         _forget(tx, job, failures)
 
@@ -32,8 +36,15 @@ def discard(tx: Transaction, job: Job, names: Sequence[str]) -> None:
 def discard_path(tx: Transaction, job: Job, since_ms: int) -> None:
     """Let later runs skip the work that the job has saved since this time (rule 10.13)."""
     stored = checkpoint_rows.load(tx.db, [job.number])[job.number]
-    later = (old for old in stored if old.details.required_after_turn is not None and old.at_ms >= since_ms)
-    checkpoint_rows.put(tx.db, [(job.number, checkpoints.with_details(old, required_after_turn=None)) for old in later])
+    later = (
+        old
+        for old in stored
+        if old.details.required_after_turn is not None and old.at_ms >= since_ms
+    )
+    checkpoint_rows.put(
+        tx.db,
+        [(job.number, checkpoints.with_details(old, required_after_turn=None)) for old in later],
+    )
 
 
 def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None) -> list[Job]:
@@ -42,16 +53,30 @@ def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None
     callers = [job.number for job in jobs if job.durable]
     while callers:
         stored = checkpoint_rows.load(tx.db, callers, steps=False).values()
-        called = [call.child.number for calls in stored for call in calls if call.child and call.details.ended_job]
-        level = [child for child in tx.load_many(called) if _is_retryable(child, allowed)] if called else []
+        called = [
+            call.child.number
+            for calls in stored
+            for call in calls
+            if call.child and call.details.ended_job
+        ]
+        level = (
+            [child for child in tx.load_many(called) if _is_retryable(child, allowed)]
+            if called
+            else []
+        )
         callers = []
         for job in level:
-            # A child that this job called is retried only if it made this job fail, which the next round finds out.
+            # A child that this job called is retried only if it made this job fail, which the next
+            # round finds out.
             tree = subtrees.load(tx, [job])
             chosen = {job.number: job}
             # A graph has its own rules for which of its steps to retry.
             for node in () if job.graph_flags else tree.jobs[1:]:
-                if tree.parents[node.number] in chosen and not node.called and _is_retryable(node, allowed):
+                if (
+                    tree.parents[node.number] in chosen
+                    and not node.called
+                    and _is_retryable(node, allowed)
+                ):
                     chosen[node.number] = node
             callers += [node.number for node in chosen.values() if node.durable]
             retried |= chosen
@@ -64,11 +89,20 @@ def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[
 
     The handler has taken another path, so a retry of its whole flow must not run those calls again.
     """
-    stored = checkpoint_rows.load(tx.db, [node.number for node in nodes if node.durable], steps=False).values()
-    calls = (call for calls in stored for call in calls if call.status is Status.FAILED and not call.details.ended_job)
+    stored = checkpoint_rows.load(
+        tx.db, [node.number for node in nodes if node.durable], steps=False
+    ).values()
+    calls = (
+        call
+        for calls in stored
+        for call in calls
+        if call.status is Status.FAILED and not call.details.ended_job
+    )
     handled = {call.child.number for call in calls if call.child}
     tops = [job for job in jobs if job.number in handled]
-    handled.update(node.number for top in tops if top.flow for node in subtrees.descendants(tx, top))
+    handled.update(
+        node.number for top in tops if top.flow for node in subtrees.descendants(tx, top)
+    )
     return [job for job in jobs if job.number not in handled]
 
 
@@ -77,10 +111,13 @@ def later_steps(job: Job, stored: Sequence[Checkpoint], retried_call: int) -> li
     undone = (
         old
         for old in stored
-        if _is_discarded(old, job) or (old.status is Status.FAILED and old.child and old.child.number == retried_call)
+        if _is_discarded(old, job)
+        or (old.status is Status.FAILED and old.child and old.child.number == retried_call)
     )
     first = min(filter(None, (old.details.turn for old in undone)), default=0)
-    done = (old for old in stored if old.kind in (Kind.STEP, Kind.CALL) and old.status is Status.DONE)
+    done = (
+        old for old in stored if old.kind in (Kind.STEP, Kind.CALL) and old.status is Status.DONE
+    )
     return [old.name for old in done if 0 < first <= old.details.after_turn]
 
 
@@ -97,13 +134,19 @@ def reset(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 def reset_time_limits(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Let the time for each job's compensation start again with its next run."""
-    for number, stored in checkpoint_rows.load(tx.db, [job.number for job in jobs], steps=False).items():
+    for number, stored in checkpoint_rows.load(
+        tx.db, [job.number for job in jobs], steps=False
+    ).items():
         limits = (old for old in stored if old.kind is Kind.COMPENSATION)
-        checkpoint_rows.put(tx.db, [(number, replace(old, status=Status.DONE, due_at_ms=0)) for old in limits])
+        checkpoint_rows.put(
+            tx.db, [(number, replace(old, status=Status.DONE, due_at_ms=0)) for old in limits]
+        )
 
 
 def _is_discarded(checkpoint: Checkpoint, job: Job) -> bool:
-    return checkpoint.details.ended_job or (checkpoint.kind is Kind.COMPENSATION and job.undoes_cancellation)
+    return checkpoint.details.ended_job or (
+        checkpoint.kind is Kind.COMPENSATION and job.undoes_cancellation
+    )
 
 
 def _is_retryable(job: Job, allowed: list[str] | None) -> bool:
@@ -112,12 +155,23 @@ def _is_retryable(job: Job, allowed: list[str] | None) -> bool:
 
 def _forget(tx: Transaction, job: Job, failures: Sequence[Checkpoint]) -> None:
     if first := min(filter(None, (old.details.turn for old in failures)), default=0):
-        # The handler may now take another path, so it need not reach what came after these outcomes.
+        # The handler may now take another path, so it need not reach what came after these
+        # outcomes.
         stored = checkpoint_rows.load(tx.db, [job.number])[job.number]
-        later = (old for old in stored if max(old.details.after_turn, old.details.required_after_turn or 0) >= first)
-        checkpoint_rows.put(tx.db, [(job.number, checkpoints.with_details(old, abandoned=True)) for old in later])
+        later = (
+            old
+            for old in stored
+            if max(old.details.after_turn, old.details.required_after_turn or 0) >= first
+        )
+        checkpoint_rows.put(
+            tx.db, [(job.number, checkpoints.with_details(old, abandoned=True)) for old in later]
+        )
     calls = [
-        replace(old, status=Status.DONE, value=b"", details=Details()) for old in failures if old.kind is Kind.CALL
+        replace(old, status=Status.DONE, value=b"", details=Details())
+        for old in failures
+        if old.kind is Kind.CALL
     ]
     checkpoint_rows.put(tx.db, [(job.number, call) for call in calls])
-    checkpoint_rows.remove(tx.db, job.number, [old for old in failures if old.kind is not Kind.CALL])
+    checkpoint_rows.remove(
+        tx.db, job.number, [old for old in failures if old.kind is not Kind.CALL]
+    )

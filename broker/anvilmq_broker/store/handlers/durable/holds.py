@@ -21,9 +21,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 _MIN_DELAY_MS: Final = 1_000
 _MAX_DELAY_MS: Final = 300_000
-_OLD_WORKERS: Final = (
-    "the job has taken a patch, and the free workers do not support patches. Upgrade them to 0.4 or later."
-)
+_OLD_WORKERS: Final = "the job has taken a patch, and the free workers do not support patches. Upgrade them to 0.4 or later."
 
 
 def record(tx: Transaction, jobs: Sequence[Job], reason: str) -> dict[int, int]:
@@ -31,20 +29,29 @@ def record(tx: Transaction, jobs: Sequence[Job], reason: str) -> dict[int, int]:
     failures.reset_time_limits(tx, [job for job in jobs if job.compensating])
     for job in jobs:
         if not job.on_hold:
-            tx.db.run("clear_blocked", job.number)  # An earlier hold that has ended must not lengthen this one.
+            tx.db.run(
+                "clear_blocked", job.number
+            )  # An earlier hold that has ended must not lengthen this one.
     rows = tx.db.run_each("hold_jobs", [job.number for job in jobs], reason, tx.now_ms)
     return {
-        number: round(min(max(tx.now_ms - since_ms, _MIN_DELAY_MS), _MAX_DELAY_MS) * (1 - tx.context.spread() / 2))
+        number: round(
+            min(max(tx.now_ms - since_ms, _MIN_DELAY_MS), _MAX_DELAY_MS)
+            * (1 - tx.context.spread() / 2)
+        )
         for number, since_ms in sorted(rows)
     }
 
 
 def assign(tx: Transaction, heads: Sequence[DeliveryRow], slots: list[Slot]) -> int:
     """Reorder the slots so that patched jobs get workers that support patches. Hold the rest, and return their number."""
-    patched = checkpoint_rows.patched_jobs(tx.db, [head.number for head in heads if head.flags & schema.DURABLE])
+    patched = checkpoint_rows.patched_jobs(
+        tx.db, [head.number for head in heads if head.flags & schema.DURABLE]
+    )
     # A stalled job keeps its slot, which was chosen to separate it from other suspects.
     taken = {index for index, head in enumerate(heads) if head.number in patched or head.stalled}
-    spare = [index for index, slot in enumerate(slots) if slot.supports_patches and index not in taken]
+    spare = [
+        index for index, slot in enumerate(slots) if slot.supports_patches and index not in taken
+    ]
     unserved = []
     for index, head in enumerate(heads):
         if head.number in patched and not slots[index].supports_patches:
@@ -56,8 +63,12 @@ def assign(tx: Transaction, heads: Sequence[DeliveryRow], slots: list[Slot]) -> 
     if unserved:
         jobs = tx.load_many(unserved)
         delays_ms = record(tx, jobs, _OLD_WORKERS)
-        held = [(job, requeue(replace(job, on_hold=True), delays_ms[job.number], tx.context)) for job in jobs]
-        # The engine needs no effects, because it asks for the queue's next ready time after a claim.
+        held = [
+            (job, requeue(replace(job, on_hold=True), delays_ms[job.number], tx.context))
+            for job in jobs
+        ]
+        # The engine needs no effects, because it asks for the queue's next ready time after a
+        # claim.
         saving.save_all(tx, [Change(before, after, events.Kind.RELEASED) for before, after in held])
         gate.refresh(tx)
     return len(unserved)
@@ -65,5 +76,7 @@ def assign(tx: Transaction, heads: Sequence[DeliveryRow], slots: list[Slot]) -> 
 
 def restart(tx: Transaction, job: Job) -> list[Effect]:
     """Queue a held job whose checkpoints have been deleted."""
-    fresh = replace(job, on_hold=False, compensates=False, compensating=False, finish_message="", caused_by=None)
+    fresh = replace(
+        job, on_hold=False, compensates=False, compensating=False, finish_message="", caused_by=None
+    )
     return saving.save(tx, Change(job, requeue(fresh, 0, tx.context), events.Kind.PROMOTED))

@@ -36,7 +36,15 @@ class Ledger:
         self._flagged: dict[int, list[int]] = {}
         rows = tx.db.run_each("checkpoint_usage", sorted(set(numbers)))
         self.accounts = {
-            number: Account(created_ms, queue_id, token, last_token, flags, checkpoints.Usage(entries, size), position)
+            number: Account(
+                created_ms,
+                queue_id,
+                token,
+                last_token,
+                flags,
+                checkpoints.Usage(entries, size),
+                position,
+            )
             for number, created_ms, queue_id, token, last_token, flags, entries, size, position in rows
         }
 
@@ -48,7 +56,10 @@ class Ledger:
         """Add checkpoints that have passed `check`."""
         account = self.accounts[number]
         for position, checkpoint in enumerate(added, account.next_position):
-            self.put(number, replace(checkpoint, position=position, at_ms=checkpoint.at_ms or self._tx.now_ms))
+            self.put(
+                number,
+                replace(checkpoint, position=position, at_ms=checkpoint.at_ms or self._tx.now_ms),
+            )
             if checkpoint.kind is Kind.COMPENSATION:
                 self._set_flag(number, schema.COMPENSATES)
         account.usage = account.usage.plus(added)
@@ -77,7 +88,9 @@ class Ledger:
 
     def write(self) -> None:
         """Save everything. Call this after saving any job that was loaded earlier, because it sets their flags."""
-        checkpoint_rows.put(self._tx.db, ((number, changed) for (number, _, _), changed in self.changed.items()))
+        checkpoint_rows.put(
+            self._tx.db, ((number, changed) for (number, _, _), changed in self.changed.items())
+        )
         for flag, numbers in self._flagged.items():
             self._tx.db.run_each("set_durable_flags", numbers, flag)
 

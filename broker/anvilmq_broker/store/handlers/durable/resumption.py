@@ -36,10 +36,16 @@ def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpo
     for number, stored in by_job.items():
         for index, checkpoint in enumerate(stored):
             current = checkpoints.as_of(checkpoint, tx.now_ms)
-            if checkpoint.kind is Kind.COMPENSATION and number in compensating and not checkpoint.due_at_ms:
+            if (
+                checkpoint.kind is Kind.COMPENSATION
+                and number in compensating
+                and not checkpoint.due_at_ms
+            ):
                 # The time limit starts now, so that an outage of the workers cannot use it up.
                 due_at_ms = tx.now_ms + checkpoint.details.duration_ms
-                current = replace(checkpoint, status=Status.PENDING, at_ms=tx.now_ms, due_at_ms=due_at_ms)
+                current = replace(
+                    checkpoint, status=Status.PENDING, at_ms=tx.now_ms, due_at_ms=due_at_ms
+                )
             if current is not checkpoint:
                 stored[index] = current
                 ended.append((number, current))
@@ -47,7 +53,9 @@ def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpo
     return dict(by_job)
 
 
-def attach(delivery: Delivery, stored: list[Checkpoint] | None, *, with_patches: bool = True) -> Delivery:
+def attach(
+    delivery: Delivery, stored: list[Checkpoint] | None, *, with_patches: bool = True
+) -> Delivery:
     """Return the delivery with its job's checkpoints. A worker that does not know patches would take them for steps."""
     if stored and not with_patches:
         stored = [checkpoint for checkpoint in stored if checkpoint.kind is not Kind.PATCH]

@@ -9,7 +9,15 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import events, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs import checkpoints
-from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Details, Kind, NewStep, SavedSteps, SaveSteps, Status
+from anvilmq_broker.domain.messages.checkpoints import (
+    Checkpoint,
+    Details,
+    Kind,
+    NewStep,
+    SavedSteps,
+    SaveSteps,
+    Status,
+)
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
 from anvilmq_broker.store.protocol import Applied, Effect, StepsSaved
@@ -40,8 +48,12 @@ class _Outcomes:
         self._tx = tx
         self._payloads: dict[int, bytes] = {}
         self._ledger = Ledger(tx, (item.lease.number for item in items))
-        keys = {(item.lease.number, item.kind, item.name) for item in items if not item.replaces_payload}
-        keys.update((item.lease.number, Kind.MESSAGE, item.message_id) for item in items if item.message_id)
+        keys = {
+            (item.lease.number, item.kind, item.name) for item in items if not item.replaces_payload
+        }
+        keys.update(
+            (item.lease.number, Kind.MESSAGE, item.message_id) for item in items if item.message_id
+        )
         self._stored = checkpoint_rows.find(tx.db, sorted(keys)) if keys else {}
         failing = sorted({item.lease.number for item in items if item.kind is Kind.STEP_FAILURE})
         self._failing = {job.number: job for job in tx.load_many(failing)} if failing else {}
@@ -54,7 +66,10 @@ class _Outcomes:
         if (
             account is None
             or account.created_ms != item.lease.created_ms
-            or (token != account.token and (item.kind, token) != (Kind.LATE_BRANCH, account.last_token))
+            or (
+                token != account.token
+                and (item.kind, token) != (Kind.LATE_BRANCH, account.last_token)
+            )
         ):
             return rejections.lease_lost(item.lease, None)
         if item.replaces_payload:
@@ -70,7 +85,9 @@ class _Outcomes:
         if (rejection := self._ledger.save(number, stored, after)) is not None:
             return rejection
         if item.kind in (Kind.STEP, Kind.STEP_FAILURE):
-            self._counts[account.queue_id, item.kind is Kind.STEP_FAILURE, after.status is Status.PENDING] += 1
+            self._counts[
+                account.queue_id, item.kind is Kind.STEP_FAILURE, after.status is Status.PENDING
+            ] += 1
             if after.status is Status.PENDING:
                 self._log_retry(number, after)
         elif item.kind is Kind.LATE_BRANCH:
@@ -92,7 +109,8 @@ class _Outcomes:
         self._ledger.write()
         counts = self._counts.items()
         return effects + [
-            StepsSaved(tx.queue_name(queue_id), count, failed, retried) for (queue_id, failed, retried), count in counts
+            StepsSaved(tx.queue_name(queue_id), count, failed, retried)
+            for (queue_id, failed, retried), count in counts
         ]
 
     def _log_retry(self, number: int, failure: Checkpoint) -> None:
@@ -103,7 +121,9 @@ class _Outcomes:
         )  # fmt: skip
 
     def _find(self, number: int, kind: Kind, name: str) -> Checkpoint | None:
-        return self._ledger.changed.get((number, kind, name)) or self._stored.get((number, kind, name))
+        return self._ledger.changed.get((number, kind, name)) or self._stored.get(
+            (number, kind, name)
+        )
 
     def _apply(self, stored: Checkpoint | None, item: NewStep) -> Checkpoint:
         """Return the checkpoint that the item leaves behind, which is `stored` if it changes nothing."""
@@ -111,12 +131,20 @@ class _Outcomes:
         match item.kind:
             case Kind.STEP | Kind.COMPENSATION | Kind.PATCH if stored is None:
                 return Checkpoint(
-                    item.kind, item.name, value=item.value, content_type=item.content_type, details=item.details
+                    item.kind,
+                    item.name,
+                    value=item.value,
+                    content_type=item.content_type,
+                    details=item.details,
                 )
             case Kind.STEP if stored is not None:
                 return stored
             case Kind.COMPENSATION if stored is not None:
-                return stored if stored.details.turn else checkpoints.with_details(stored, turn=item.details.turn)
+                return (
+                    stored
+                    if stored.details.turn
+                    else checkpoints.with_details(stored, turn=item.details.turn)
+                )
             case Kind.PATCH if stored is not None:
                 return checkpoints.with_details(
                     stored, abandoned=item.details.abandoned, after_turn=item.details.after_turn
@@ -131,14 +159,24 @@ class _Outcomes:
 
     def _set_aside(self, number: int, sent: Checkpoint, item: NewStep) -> None:
         """Keep a value that the handler cannot decode as a failed message, and let the waits for it continue."""
-        failed = replace(sent, status=Status.FAILED, details=Details(self._tx.now_ms, error=item.details.error))
+        failed = replace(
+            sent, status=Status.FAILED, details=Details(self._tx.now_ms, error=item.details.error)
+        )
         if sent.kind is Kind.SIGNAL:
-            failed = replace(failed, kind=Kind.MESSAGE, name=f"#{sent.position + 1}", signal=sent.name)
+            failed = replace(
+                failed, kind=Kind.MESSAGE, name=f"#{sent.position + 1}", signal=sent.name
+            )
             checkpoint_rows.remove(self._tx.db, number, [sent])
             del self._stored[number, sent.kind, sent.name]
             for stored in checkpoint_rows.load(self._tx.db, [number], steps=False)[number]:
                 wait = self._find(number, stored.kind, stored.name) or stored
-                is_unseen = wait.kind is Kind.SIGNAL_WAIT and wait.status is Status.DONE and not wait.details.turn
+                is_unseen = (
+                    wait.kind is Kind.SIGNAL_WAIT
+                    and wait.status is Status.DONE
+                    and not wait.details.turn
+                )
                 if is_unseen and wait.signal == sent.name:
-                    self._ledger.put(number, replace(wait, status=Status.PENDING, details=Details()))
+                    self._ledger.put(
+                        number, replace(wait, status=Status.PENDING, details=Details())
+                    )
         self._ledger.put(number, failed)

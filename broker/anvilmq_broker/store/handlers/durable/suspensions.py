@@ -44,7 +44,11 @@ class Suspensions:
             if (key := (wait.kind, wait.name)) in known:
                 waits[key] = checkpoints.renew(known[key], wait)
             elif wait.kind in _SAVED_FIRST:
-                return Rejection("INVALID_FIELD", _SAVED_FIRST[wait.kind].format(wait.name), f"waits[{index}].name")
+                return Rejection(
+                    "INVALID_FIELD",
+                    _SAVED_FIRST[wait.kind].format(wait.name),
+                    f"waits[{index}].name",
+                )
             elif key not in waits:
                 waits[key] = checkpoints.begin(wait, inbox, self._now_ms)
         added = [wait for key, wait in waits.items() if key not in known]
@@ -58,10 +62,14 @@ class Suspensions:
                 self._ledger.put(item.number, waits[key])
         delay_ms = checkpoints.wake_at_ms([*waits.values()], stored, self._now_ms) - self._now_ms
         if item.cancel_calls and job.compensating:
-            self._staged.cancelled_calls += [wait.child.number for wait in waits.values() if wait.child]
+            self._staged.cancelled_calls += [
+                wait.child.number for wait in waits.values() if wait.child
+            ]
             delay_ms = min(delay_ms, item.delay_ms)
         tries = (wait.details for wait in waits.values() if wait.kind is Kind.STEP_FAILURE)
-        error = next((failed.error for failed in tries if failed.ended_at_ms >= job.started_at_ms), None)
+        error = next(
+            (failed.error for failed in tries if failed.ended_at_ms >= job.started_at_ms), None
+        )
         return replace(item, delay_ms=delay_ms, error=error)
 
     def write(self) -> None:
@@ -85,7 +93,8 @@ def wake_callers(tx: Transaction) -> list[Effect]:
     changes = [
         lifecycle.wake(job, tx.context, delays_ms.get(job.number, 0))
         for job in callers
-        if not delays_ms.get(job.number) or job.run_at_ms > tx.now_ms + checkpoints.MAX_WAKE_DELAY_MS
+        if not delays_ms.get(job.number)
+        or job.run_at_ms > tx.now_ms + checkpoints.MAX_WAKE_DELAY_MS
     ]
     return saving.save_all(tx, changes) if changes else []
 

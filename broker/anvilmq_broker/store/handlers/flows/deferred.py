@@ -5,7 +5,12 @@ from __future__ import annotations
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
-from anvilmq_broker.store.deferred_work import AdvanceGraphs, InsertFlows, ReleaseHistory, ReviewSlots
+from anvilmq_broker.store.deferred_work import (
+    AdvanceGraphs,
+    InsertFlows,
+    ReleaseHistory,
+    ReviewSlots,
+)
 from anvilmq_broker.store.handlers.common import damage
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import progress, slots

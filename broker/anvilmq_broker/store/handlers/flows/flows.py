@@ -39,7 +39,9 @@ _decode_flows: Final = msgspec.msgpack.Decoder(list[list[NewNode]]).decode
 def add(tx: Transaction, group: list[AddFlows]) -> list[Applied]:
     """Add flows. Each command is atomic."""
     writer = JobWriter(tx)
-    writer.prefetch_receipts([node.job for command in group for nodes in command.flows for node in nodes])
+    writer.prefetch_receipts(
+        [node.job for command in group for nodes in command.flows for node in nodes]
+    )
     applied = [_add_one(tx, writer, command) for command in group]
     writer.flush()
     return applied
@@ -52,7 +54,9 @@ def _add_one(tx: Transaction, writer: JobWriter, command: AddFlows) -> Applied:
         list[list[NewNode]](),
     )
     for index, given in enumerate(command.flows):
-        nodes = flow.check_size(given, tx.limits) or (templates.prepare(given) if given[0].step else given)
+        nodes = flow.check_size(given, tx.limits) or (
+            templates.prepare(given) if given[0].step else given
+        )
         if not isinstance(nodes, Rejection):
             if not given[0].job.queue:
                 writer.prefetch_receipts([nodes[0].job])
@@ -79,8 +83,14 @@ def _accept(tx: Transaction, command: AddFlows) -> Applied:
     highest_order: dict[tuple[str, str], int] = {}
     for flows in _slices(command.flows):
         jobs = [node.job for nodes in flows for node in nodes]
-        orders = [((job.queue, job.group_id), creation.order_key(job, tx.now_ms)) for job in jobs if job.group_id]
-        held_groups = frozenset(group for group, order in orders if order < highest_order.get(group, order))
+        orders = [
+            ((job.queue, job.group_id), creation.order_key(job, tx.now_ms))
+            for job in jobs
+            if job.group_id
+        ]
+        held_groups = frozenset(
+            group for group, order in orders if order < highest_order.get(group, order)
+        )
         for group, order in orders:
             highest_order[group] = max(order, highest_order.get(group, order))
         task = InsertFlows(Counter([job.queue for job in jobs]), reserved_names(jobs), held_groups)
@@ -114,10 +124,14 @@ def finish_task(
         tx.touch_group(tx.get_or_create_queue(queue).id, group_id)
     results = [*tx.staged.deferred.bulk_results, *added]
     tx.staged.deferred = tx.staged.deferred.with_results(results)
-    return Applied(Done() if tx.staged.deferred.inserts else BulkFinished(_response(results)), effects)
+    return Applied(
+        Done() if tx.staged.deferred.inserts else BulkFinished(_response(results)), effects
+    )
 
 
-def _insert(tx: Transaction, flows: Sequence[Nodes], effects: list[Effect]) -> Sequence[JobRef | Rejection]:
+def _insert(
+    tx: Transaction, flows: Sequence[Nodes], effects: list[Effect]
+) -> Sequence[JobRef | Rejection]:
     def write() -> list[JobRef]:
         writer = JobWriter(tx)
         roots = _create_all(tx, writer, flows, effects)
@@ -136,7 +150,9 @@ def _insert(tx: Transaction, flows: Sequence[Nodes], effects: list[Effect]) -> S
 
 
 def _response(results: Sequence[JobRef | Rejection]) -> AddedFlows | Rejection:
-    rejected = {index: result for index, result in enumerate(results) if isinstance(result, Rejection)}
+    rejected = {
+        index: result for index, result in enumerate(results) if isinstance(result, Rejection)
+    }
     if not rejected:
         return AddedFlows([result for result in results if isinstance(result, JobRef)])
     first = min(rejected)
@@ -145,7 +161,9 @@ def _response(results: Sequence[JobRef | Rejection]) -> AddedFlows | Rejection:
     return replace(rejected[first], message=message, index=first)
 
 
-def _create_all(tx: Transaction, writer: JobWriter, flows: Sequence[Nodes], effects: list[Effect]) -> list[JobRef]:
+def _create_all(
+    tx: Transaction, writer: JobWriter, flows: Sequence[Nodes], effects: list[Effect]
+) -> list[JobRef]:
     roots = [JobRef(create(tx, writer, nodes, effects), tx.now_ms) for nodes in flows]
     effects += new_nodes.added_effects([node for nodes in flows for node in nodes])
     effects.append(protocol.FlowsAdded(len(flows), sum(map(len, flows))))
@@ -164,7 +182,8 @@ def create(
 ) -> int:
     """Buffer a validated flow in `writer`, append to `effects`, and return the job number of the flow's root.
 
-    `nodes` starts with the root. A run of a template needs `template`, `parameters_json` and `run` together.
+    `nodes` starts with the root. A run of a template needs `template`, `parameters_json` and `run`
+    together.
     """
     root = JobRef(tx.staged.next_number, tx.now_ms)
     if template is None:
@@ -173,7 +192,9 @@ def create(
         assert run is not None
         defaults = parameters.defaults_used(template.spec.parameters, parameters_json)
         zone = run.zone or localtime.DEFAULT_ZONE
-        source = RunSource(template.name, parameters_json, defaults, template.spec.version, run.at_ms, zone)
+        source = RunSource(
+            template.name, parameters_json, defaults, template.spec.version, run.at_ms, zone
+        )
         writer.put_run(root.number, source)
     # A root that has a step definition makes the flow a graph. Otherwise it is a tree of jobs.
     if nodes[0].step is not None:
@@ -189,5 +210,9 @@ def create(
 
 def nodes_of(tx: Transaction, *roots: JobRef) -> list[Job]:
     """Load every node of these flows, parents first."""
-    rows = tx.db.run_rows("flow_nodes", [(root.number, root.created_ms) for root in roots]) if roots else []
+    rows = (
+        tx.db.run_rows("flow_nodes", [(root.number, root.created_ms) for root in roots])
+        if roots
+        else []
+    )
     return tx.load_many(sorted(number for (number,) in rows))

@@ -39,7 +39,9 @@ def merge(tx: Transaction, command: MergeFlow) -> Applied:
     root = target.flow or target.ref
     if existing is not None:
         return Applied(MergedFlow(root, target.ref, target.state, existing, existing=True), [])
-    if isinstance(nodes := flows.composer(tx, command.allowed).prepare(command.nodes, "children"), Rejection):
+    if isinstance(
+        nodes := flows.composer(tx, command.allowed).prepare(command.nodes, "children"), Rejection
+    ):
         return Applied(nodes, [])
     writer, command = JobWriter(tx), replace(command, nodes=nodes)
     rejection = flow.check_target(target, command) or _check_size(tx, target, command.nodes)
@@ -54,10 +56,11 @@ def merge(tx: Transaction, command: MergeFlow) -> Applied:
 def _find_target(tx: Transaction, command: MergeFlow) -> Job | Rejection:
     if command.lease is not None:
         job = tx.load(command.lease)
-        # A repeated merge succeeds even after its lease has expired. The caller must therefore present the job's
-        # current or last lease token, or be authorized for its queue.
+        # A repeated merge succeeds even after its lease has expired. The caller must therefore
+        # present the job's current or last lease token, or be authorized for its queue.
         if job and (
-            command.lease.token in (job.token, job.last_token) or queue_scope.allowed(job.queue, command.allowed)
+            command.lease.token in (job.token, job.last_token)
+            or queue_scope.allowed(job.queue, command.allowed)
         ):
             return job
         return rejections.lease_lost(command.lease, None)
@@ -75,10 +78,15 @@ def _find_replay(tx: Transaction, target: Job, nodes: Nodes) -> list[JobRef | No
     existing = {-1: target.ref}
     level = dict(existing)
     while wanted := {
-        (level[node.parent].number, node.key): index for index, node in enumerate(nodes) if node.parent in level
+        (level[node.parent].number, node.key): index
+        for index, node in enumerate(nodes)
+        if node.parent in level
     }:
         rows = tx.db.run_rows("children_by_key", list(wanted))
-        level = {wanted[parent, key]: JobRef(number, created_ms) for parent, key, number, created_ms in rows}
+        level = {
+            wanted[parent, key]: JobRef(number, created_ms)
+            for parent, key, number, created_ms in rows
+        }
         existing |= level
     return [existing.get(index) for index in range(len(nodes))]
 
@@ -103,9 +111,15 @@ def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow)
     first = creation.add(tx, writer, nodes, effects, target.origin, target)
     writer.flush()
     if command.call:
-        calls.record(tx, target, {key: JobRef(first + index, tx.now_ms) for key, index in tops.items()})
-        for graph in sorted({node.parent for node in nodes if node.step and node.step.template} - {-1}):
-            template_uses.begin_without_template(tx.db, first + graph, (node for node in nodes if node.parent == graph))
+        calls.record(
+            tx, target, {key: JobRef(first + index, tx.now_ms) for key, index in tops.items()}
+        )
+        for graph in sorted(
+            {node.parent for node in nodes if node.step and node.step.template} - {-1}
+        ):
+            template_uses.begin_without_template(
+                tx.db, first + graph, (node for node in nodes if node.parent == graph)
+            )
     effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))
     refs: list[JobRef | None] = [JobRef(first + n, tx.now_ms) for n in range(len(nodes))]

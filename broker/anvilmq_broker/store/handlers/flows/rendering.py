@@ -60,11 +60,15 @@ def _render(
     run: template.Run,
 ) -> list[NewNode] | Rejection:
     text = _parameters_json(parameters, run)
-    return text if isinstance(text, Rejection) else template.render(stored, text, run, limits, headers)
+    return (
+        text if isinstance(text, Rejection) else template.render(stored, text, run, limits, headers)
+    )
 
 
 def _parameters_json(parameters: str | FlowTarget, run: template.Run) -> str | Rejection:
-    return parameters if isinstance(parameters, str) else template.target_parameters(parameters, run)
+    return (
+        parameters if isinstance(parameters, str) else template.target_parameters(parameters, run)
+    )
 
 
 def _is_small(*inputs: object) -> bool:

@@ -40,7 +40,8 @@ def upsert(tx: Transaction, group: list[UpsertTemplate]) -> list[Applied]:
 
 def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | Rejection:
     """Validate a template and store it, unless it is unchanged or this is a dry run."""
-    # Named slots are shared between templates, so a caller that is restricted to some queues cannot use them.
+    # Named slots are shared between templates, so a caller that is restricted to some queues cannot
+    # use them.
     if command.allowed is not None and command.spec.concurrency and command.spec.concurrency.name:
         return rejections.shared_slots_not_authorized()
     if (rejection := rendering.check(tx, command.spec)) is not None:
@@ -56,7 +57,9 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
     decision = template.upsert(stored, command, tx.now_ms)
     if isinstance(decision, Rejection):
         return decision
-    has_changed = decision.after is not stored  # `upsert` returns the same object if there is nothing to change.
+    has_changed = (
+        decision.after is not stored
+    )  # `upsert` returns the same object if there is nothing to change.
     if has_changed and not command.dry_run:
         if stored is not None:
             # Unfinished runs that are pinned to the old revision still need a copy of it.
@@ -87,15 +90,20 @@ def delete(tx: Transaction, group: list[DeleteTemplate]) -> list[Applied]:
 def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | Rejection:
     """Delete a template, unless a scheduler uses it and the command does not force the deletion.
 
-    The owner is the Kubernetes resource that manages the template. If there is one, a command that names no owner is
-    rejected. A command that names an owner deletes only that owner's template, and otherwise does nothing.
+    The owner is the Kubernetes resource that manages the template. If there is one, a command that
+    names no owner is rejected. A command that names an owner deletes only that owner's template,
+    and otherwise does nothing.
     """
     stored = template_rows.find(tx.db, command.name)
     if stored is None:
-        return DeletedTemplate(False) if command.allow_missing else rejections.template_not_found(command.name)
-    rejection = _authorize_change(tx, command.name, stored, command.allowed) or ownership.check_delete(
-        "template", command.name, stored.owner, command.owner
-    )
+        return (
+            DeletedTemplate(False)
+            if command.allow_missing
+            else rejections.template_not_found(command.name)
+        )
+    rejection = _authorize_change(
+        tx, command.name, stored, command.allowed
+    ) or ownership.check_delete("template", command.name, stored.owner, command.owner)
     if rejection is not None:
         return rejection
     if command.owner is not None and not ownership.is_owner(stored.owner, command.owner):
@@ -126,13 +134,21 @@ def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
 def run(tx: Transaction, command: RunTemplate) -> Applied:
     """Render a template and add the resulting flow. A repeated run key returns the earlier run instead.
 
-    A dry run makes the same checks but ignores the run key, and returns the rendered nodes without adding them.
+    A dry run makes the same checks but ignores the run key, and returns the rendered nodes without
+    adding them.
     """
     stored = template_rows.find(tx.db, command.name)
-    if stored and (rejection := queue_scope.check_queues(stored.spec.queues, command.allowed)) is not None:
+    if (
+        stored
+        and (rejection := queue_scope.check_queues(stored.spec.queues, command.allowed)) is not None
+    ):
         return Applied(rejection, [])
     request_digest = template.digest(command, stored)
-    key = template.run_key(command.name, command.run_key) if command.run_key and not command.dry_run else ""
+    key = (
+        template.run_key(command.name, command.run_key)
+        if command.run_key and not command.dry_run
+        else ""
+    )
     if key and (earlier := _find_run(tx, command, key, request_digest)) is not None:
         return Applied(earlier, [])
     if (rejection := template.check_run(stored, command)) is not None:
@@ -151,7 +167,9 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     if command.version and nodes[0].step is not None:
         nodes[0] = replace(nodes[0], step=replace(nodes[0].step, version=command.version))
     if key:
-        nodes[0] = replace(nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=request_digest))
+        nodes[0] = replace(
+            nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=request_digest)
+        )
     writer = JobWriter(tx)
     writer.prefetch_receipts([node.job for node in nodes])
     if (rejection := new_nodes.Validator(tx, writer).check(nodes, "root")) is not None:
@@ -160,27 +178,44 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
         return Applied(RanTemplate(None, stored.content_hash, nodes=nodes), [])
     effects: list[Effect] = []
     root = flows.create(
-        tx, writer, nodes, effects, template=stored, parameters_json=command.parameters_json, run=run_info
+        tx,
+        writer,
+        nodes,
+        effects,
+        template=stored,
+        parameters_json=command.parameters_json,
+        run=run_info,
     )
     writer.flush()
     if not command.is_reported:
-        # No scheduler or FlowRun resource reports this run's outcome, so a failure is counted on the template instead.
+        # No scheduler or FlowRun resource reports this run's outcome, so a failure is counted on
+        # the template instead.
         tx.db.run("mark_direct_run", root)
     if key:
-        # Save the template's hash with the run key, so that a repeated request gets the same response.
+        # Save the template's hash with the run key, so that a repeated request gets the same
+        # response.
         root_job = nodes[0].job
         tx.db.run(
-            "mark_template_run", tx.get_or_create_queue(root_job.queue).id, root_job.name, key, stored.content_hash
+            "mark_template_run",
+            tx.get_or_create_queue(root_job.queue).id,
+            root_job.name,
+            key,
+            stored.content_hash,
         )
     effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(1, len(nodes)))
     return Applied(RanTemplate(JobRef(root, tx.now_ms), stored.content_hash), effects)
 
 
-def _find_run(tx: Transaction, command: RunTemplate, key: str, request_digest: bytes) -> RanTemplate | Rejection | None:
+def _find_run(
+    tx: Transaction, command: RunTemplate, key: str, request_digest: bytes
+) -> RanTemplate | Rejection | None:
     """Return the earlier run with this key, or a rejection if that run had different arguments."""
-    for queue_id, name, number, created_ms, digest, expires_at, content_hash in tx.db.run("find_run", key):
-        # The run may belong to an earlier template with this name, in a queue that the caller cannot access.
+    for queue_id, name, number, created_ms, digest, expires_at, content_hash in tx.db.run(
+        "find_run", key
+    ):
+        # The run may belong to an earlier template with this name, in a queue that the caller
+        # cannot access.
         is_visible = queue_scope.allowed(tx.queue_name(queue_id), command.allowed)
         if is_visible and (expires_at is None or expires_at > tx.now_ms):
             ref = JobRef(number, created_ms)
@@ -190,7 +225,9 @@ def _find_run(tx: Transaction, command: RunTemplate, key: str, request_digest: b
     return None
 
 
-def check_target(tx: Transaction, target: FlowTarget | None, allowed: list[str] | None) -> Rejection | None:
+def check_target(
+    tx: Transaction, target: FlowTarget | None, allowed: list[str] | None
+) -> Rejection | None:
     """Return a rejection if the caller cannot schedule this template."""
     if target is None:
         return None

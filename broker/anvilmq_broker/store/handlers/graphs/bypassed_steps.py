@@ -35,13 +35,17 @@ class BypassWarnings:
             has_failed = not outcome.completed and outcome.reason not in step_rules.SKIPPED
             if not (outcome.optional and has_failed and outcome.name in uses):
                 continue
-            later = bypasses.step_after_skip(self._steps_of_same_graph(skipped), outcome.name, _links(node))
+            later = bypasses.step_after_skip(
+                self._steps_of_same_graph(skipped), outcome.name, _links(node)
+            )
             if later is not None:
                 problem = (
                     f"step {node.key!r} was skipped, because the optional step {outcome.name!r} {outcome.verb}, "
                     f"but that does not stop step {later!r}"
                 )
-                reports.warn_in_flow(self._tx, skipped, f"{problem}; {bypasses.remedy(outcome.name)}")
+                reports.warn_in_flow(
+                    self._tx, skipped, f"{problem}; {bypasses.remedy(outcome.name)}"
+                )
                 return
 
     def _steps_of_same_graph(self, step: Job) -> list[bypasses.Links]:
@@ -62,7 +66,9 @@ def _links(node: NewNode) -> bypasses.Links:
     tested: set[str] = set()
     if step.when is not None:
         for comparison in step.when.comparisons.values():
-            tested.update(reference.step for reference in references.found_in(*comparison.documents.values()))
+            tested.update(
+                reference.step for reference in references.found_in(*comparison.documents.values())
+            )
     return bypasses.Links(
         name=node.key,
         dependencies=frozenset(step.depends_on),

@@ -1,8 +1,8 @@
 """Pauses the time limit (the clock) of a graph's clean-up while it only waits for concurrency slots (rule 9.11).
 
-A clean-up step can run a template that limits its concurrent runs, and that nested run may have to wait for a slot.
-Once a nested run starts to wait, its flow is reviewed after each pass over the flow's nodes, until no clean-up is
-waiting. Other flows cost no SQL statement.
+A clean-up step can run a template that limits its concurrent runs, and that nested run may have to
+wait for a slot. Once a nested run starts to wait, its flow is reviewed after each pass over the
+flow's nodes, until no clean-up is waiting. Other flows cost no SQL statement.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ class _Node(NamedTuple):
     def awaits_slot(self) -> bool:
         """Whether this is a graph that is waiting for a slot.
 
-        No flag records that wait. It is inferred from a graph having a timer, which limits the wait, before it starts.
+        No flag records that wait. It is inferred from a graph having a timer, which limits the
+        wait, before it starts.
         """
         is_unstarted_graph = (self.graph_flags & _UNOPENED) == _UNOPENED
         return is_unstarted_graph and self.has_timer
@@ -79,7 +80,9 @@ def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
     cleaning = []
     for number, parent, state, traits, started_at, expires_at in sorted(rows):
         graph_flags = traits >> schema.GRAPH_SHIFT
-        node = _Node(number, state, graph_flags, has_started=bool(started_at), has_timer=bool(expires_at))
+        node = _Node(
+            number, state, graph_flags, has_started=bool(started_at), has_timer=bool(expires_at)
+        )
         children[parent].append(node)
         if node.graph_flags & CLEANING:
             cleaning.append(number)
@@ -122,9 +125,11 @@ def _is_working(node: _Node, children: _Children) -> bool:
 def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]:
     """Pause a graph's clean-up clock if there are `waiters`, and resume it if there are none.
 
-    `waiters` are the nested runs that the clean-up is blocked on, because they are waiting for slots.
+    `waiters` are the nested runs that the clean-up is blocked on, because they are waiting for
+    slots.
     """
-    # `left_ms` is stored only while the clock is paused. `pause_left_ms` is how much longer it may pause in total.
+    # `left_ms` is stored only while the clock is paused. `pause_left_ms` is how much longer it may
+    # pause in total.
     ((left_ms, pause_left_ms),) = tx.db.run("get_cleanup_clock", number)
     is_paused = left_ms is not None
     should_be_paused = bool(waiters)

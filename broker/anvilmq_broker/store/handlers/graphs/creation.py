@@ -7,7 +7,16 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import flow, graph
-from anvilmq_broker.domain.jobs.job import CLEANUP, HELD, IN_GRAPH, JOBLESS, OWNER, UNRESOLVED, Job, Origin
+from anvilmq_broker.domain.jobs.job import (
+    CLEANUP,
+    HELD,
+    IN_GRAPH,
+    JOBLESS,
+    OWNER,
+    UNRESOLVED,
+    Job,
+    Origin,
+)
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
@@ -41,21 +50,34 @@ def add(
         if (step := node.step) is None:
             continue
         flags = _flags(step, is_nested=under is not None)
-        positions[index] = replace(positions[index], children=positions[index].children + 1, graph_flags=flags)
+        positions[index] = replace(
+            positions[index], children=positions[index].children + 1, graph_flags=flags
+        )
         if step.kind is StepKind.JOB:
             stored[index] = graph.to_source(node)
         elif step.kind is not StepKind.ROOT:
             queue = nodes[node.parent].job.queue if node.parent >= 0 else node.job.queue
             name = node.job.name if step.kind is StepKind.TEMPLATE else node.key
-            stored[index] = replace(node, job=NewJob(under.queue if under and as_steps else queue, name))
+            stored[index] = replace(
+                node, job=NewJob(under.queue if under and as_steps else queue, name)
+            )
         if flags & UNRESOLVED and not step.depends_on and not step.in_loop and not step.cleanup:
             tx.staged.graph_nodes.add(first + index)
-    writer.put_graph(*graph_rows.to_rows(nodes, first, root.number, under.number if under and as_steps else 0))
+    writer.put_graph(
+        *graph_rows.to_rows(nodes, first, root.number, under.number if under and as_steps else 0)
+    )
     return writer.add_tree(stored, positions, effects, origin, under.ref if under else None)
 
 
 def _flags(step: Step, *, is_nested: bool) -> int:
-    flags = IN_GRAPH | HELD | (0 if step.kind is StepKind.JOB else JOBLESS) | (CLEANUP if step.cleanup else 0)
-    if step.kind is StepKind.ROOT and not (is_nested or step.timeout_ms or step.cleanup_steps or step.concurrency):
+    flags = (
+        IN_GRAPH
+        | HELD
+        | (0 if step.kind is StepKind.JOB else JOBLESS)
+        | (CLEANUP if step.cleanup else 0)
+    )
+    if step.kind is StepKind.ROOT and not (
+        is_nested or step.timeout_ms or step.cleanup_steps or step.concurrency
+    ):
         return flags
     return flags | UNRESOLVED | (OWNER if step.kind in (StepKind.ROOT, StepKind.TEMPLATE) else 0)

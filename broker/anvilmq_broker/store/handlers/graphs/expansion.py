@@ -31,7 +31,9 @@ from anvilmq_common.references import SubstitutionError
 _NEW_ITEMS_PER_UNIT: Final = 4
 _TEMPLATE_UNITS: Final = 4
 """The cost of the statements that expand one template."""
-_TEXT_REMEDY: Final = "; to keep a pod's result such as 1.10 as text, set resultFrom: Fields on its step"
+_TEXT_REMEDY: Final = (
+    "; to keep a pod's result such as 1.10 as text, set resultFrom: Fields on its step"
+)
 
 
 class Blocked(Exception):
@@ -52,11 +54,16 @@ class Expander:
         tx, count, call = self._tx, len(values), graph.step_of(node).template
         assert loop.flow is not None
         writer = JobWriter(tx)
-        rejection = writer.check_capacity(node.job.queue, count - 1) or deadlocks.check(tx, loop, [NewNode(node.job)])
+        rejection = writer.check_capacity(node.job.queue, count - 1) or deadlocks.check(
+            tx, loop, [NewNode(node.job)]
+        )
         if (rejection := rejection or self._grow(loop, count, 1)) is not None:
             raise SubstitutionError(f"cannot add {count} items: {rejection.message}")
         if call is None:
-            items = [NewNode(replace(node.job, data=bytes(value)), key=str(index)) for index, value in values.items()]
+            items = [
+                NewNode(replace(node.job, data=bytes(value)), key=str(index))
+                for index, value in values.items()
+            ]
             position = FlowPosition(loop.flow, loop.level + 1, 1, IN_GRAPH | HELD | UNRESOLVED)
             writer.add_tree(items, [position] * count, self._effects, loop.origin, loop.ref)
         else:
@@ -77,15 +84,29 @@ class Expander:
         nodes = self._render(job, node, parameters, revisions)
         if not isinstance(nodes, Rejection):
             if (root := nodes[0].step) is None:
-                top = replace(nodes[0], key=step.template.name, step=Step(StepKind.JOB, template=step.template))
+                top = replace(
+                    nodes[0],
+                    key=step.template.name,
+                    step=Step(StepKind.JOB, template=step.template),
+                )
                 nodes, step = [top, *nodes[1:]], replace(step, is_tree=True, concurrency=None)
             else:
-                options = ("timeout_ms", "cleanup_steps", "cleanup_timeout_ms", "result", "concurrency")
-                step = replace(step, is_tree=False, **{option: getattr(root, option) for option in options})
+                options = (
+                    "timeout_ms",
+                    "cleanup_steps",
+                    "cleanup_timeout_ms",
+                    "result",
+                    "concurrency",
+                )
+                step = replace(
+                    step, is_tree=False, **{option: getattr(root, option) for option in options}
+                )
                 nodes = [replace(one, parent=-1) for one in nodes[1:]]
                 nodes = with_header(nodes, step.concurrency, job.ref) if step.concurrency else nodes
             writer.prefetch_receipts([one.job for one in nodes])
-            rejection = new_nodes.Validator(tx, writer).check(nodes, "root") or deadlocks.check(tx, job, nodes)
+            rejection = new_nodes.Validator(tx, writer).check(nodes, "root") or deadlocks.check(
+                tx, job, nodes
+            )
             rejection = rejection or slots.check_nesting(tx, job, step.concurrency)
             nodes = rejection or self._grow(job, len(nodes), max(flow.levels(nodes))) or nodes
         if nodes is protocol.BLOCKED:
@@ -93,14 +114,18 @@ class Expander:
         if isinstance(nodes, Rejection):
             remedy = _TEXT_REMEDY if expects_string(nodes) else ""
             remedy = "; it is null, so give it a default" if is_null(nodes, parameters) else remedy
-            raise SubstitutionError(f"cannot run template {node.job.name!r}: {nodes.message}{remedy}")
+            raise SubstitutionError(
+                f"cannot run template {node.job.name!r}: {nodes.message}{remedy}"
+            )
         current = None if revisions.get(name) else self._find_current(name)
         if current and (current.spec.pins_runs or name not in revisions):
             template_uses.begin(tx.db, job.number, current)
         tx.db.run("set_graph_definition", job.number, *graph_rows.encode(replace(node, step=step)))
         creation.add(tx, writer, nodes, self._effects, job.origin, job, as_steps=True)
         self._flush(writer, nodes)
-        cost = _TEMPLATE_UNITS + len(nodes) + sum(len(one.job.data) for one in nodes) // BYTES_PER_UNIT
+        cost = (
+            _TEMPLATE_UNITS + len(nodes) + sum(len(one.job.data) for one in nodes) // BYTES_PER_UNIT
+        )
         return step, sum(one.parent < 0 for one in nodes), cost
 
     def _render(
@@ -108,17 +133,23 @@ class Expander:
     ) -> list[NewNode] | Rejection:
         """Render the nodes of the template that a step runs, or return a rejection.
 
-        `revisions` has the revision that the run is pinned to, by template name. Other templates use their current one.
+        `revisions` has the revision that the run is pinned to, by template name. Other templates
+        use their current one.
         """
-        call = graph.step_of(node).template  # The template's name, with the run's time zone and permitted queues.
+        call = graph.step_of(
+            node
+        ).template  # The template's name, with the run's time zone and permitted queues.
         limits = self._tx.limits
         assert call is not None
         assert job.flow is not None
-        composer = composition.Composer(lambda name: self._find(name, revisions.get(name, "")), call.allowed, limits)
+        composer = composition.Composer(
+            lambda name: self._find(name, revisions.get(name, "")), call.allowed, limits
+        )
         if isinstance(spec := composer.load(node), Rejection):
             return spec
-        # A nested run inherits its flow's logical run time. That is the scheduled time if a scheduler started the flow,
-        # or else the time that the caller asked for, or else the flow's creation time.
+        # A nested run inherits its flow's logical run time. That is the scheduled time if a
+        # scheduler started the flow, or else the time that the caller asked for, or else the flow's
+        # creation time.
         if job.origin is not None:
             at_ms = job.origin.tick_ms
         else:
@@ -142,4 +173,7 @@ class Expander:
 
     def _flush(self, writer: JobWriter, nodes: Sequence[NewNode]) -> None:
         writer.flush()
-        self._effects += [*new_nodes.added_effects(nodes), protocol.FlowsAdded(merged_nodes=len(nodes))]
+        self._effects += [
+            *new_nodes.added_effects(nodes),
+            protocol.FlowsAdded(merged_nodes=len(nodes)),
+        ]

@@ -21,11 +21,17 @@ MAX_ERRORS: Final = 100
 """Maximum length of `$(flow.errors)`."""
 
 
-def load(tx: Transaction, job: Job, step: Step, dependencies: Sequence[Outcome]) -> tuple[dict[str, Source], int]:
+def load(
+    tx: Transaction, job: Job, step: Step, dependencies: Sequence[Outcome]
+) -> tuple[dict[str, Source], int]:
     """Return the sources that a step reads, apart from results, and the cost of loading them."""
     reads = set(step.reads)
-    values: dict[str, Any] = _of_flow(tx, job) if any(source.startswith(".") for source in reads) else {}
-    jobs = _unsuccessful(tx, [outcome for outcome in dependencies if f"{outcome.name}.error" in reads])
+    values: dict[str, Any] = (
+        _of_flow(tx, job) if any(source.startswith(".") for source in reads) else {}
+    )
+    jobs = _unsuccessful(
+        tx, [outcome for outcome in dependencies if f"{outcome.name}.error" in reads]
+    )
     cost = len(values) + len(jobs)
     for outcome in dependencies:
         values[f"{outcome.name}.state"] = outcome.status
@@ -49,29 +55,42 @@ def results(tx: Transaction, numbers: set[int]) -> dict[int, Source]:
 def _of_flow(tx: Transaction, job: Job) -> dict[str, Any]:
     ((_, number),) = tx.db.run_each("graphs_of_steps", [job.number])
     (owner,) = tx.load_many([number])
-    failed = cleanup.failures(owner, graph_rows.outcomes(tx.db.run_each("step_outcomes", [number]))[number])
+    failed = cleanup.failures(
+        owner, graph_rows.outcomes(tx.db.run_each("step_outcomes", [number]))[number]
+    )
     jobs = _unsuccessful(tx, failed[:MAX_ERRORS])
     state, error = cleanup.outcome(owner, failed, jobs.get(failed[0].number) if failed else None)
-    errors = [{"step": step.name, "error": step.error(jobs.get(step.number))} for step in failed[:MAX_ERRORS]]
+    errors = [
+        {"step": step.name, "error": step.error(jobs.get(step.number))}
+        for step in failed[:MAX_ERRORS]
+    ]
     return {".state": state, ".error": error, ".errors": errors}
 
 
 def _of_items(tx: Transaction, loop: Outcome) -> list[dict[str, Any]]:
     values = graph_rows.items(tx.db, [loop.number]).get(loop.number, [])
     stored = {
-        item.name: item for item in graph_rows.outcomes(tx.db.run_each("item_outcomes", [loop.number]))[loop.number]
+        item.name: item
+        for item in graph_rows.outcomes(tx.db.run_each("item_outcomes", [loop.number]))[loop.number]
     }
     items = [stored.get(str(index), Outcome(0, str(index))) for index in range(len(values))]
     if loop.completed and len(stored) < len(values):
-        raise SubstitutionError(f"items of step {loop.name!r} have been removed; give its jobs a longer retention")
+        raise SubstitutionError(
+            f"items of step {loop.name!r} have been removed; give its jobs a longer retention"
+        )
     if (size := sum(item.result_bytes for item in items)) > step_rules.MAX_INPUT_BYTES:
         raise SubstitutionError(
             f"the items of step {loop.name!r} total {size} bytes, but the limit is {step_rules.MAX_INPUT_BYTES}"
         )
-    jobs, sources = _unsuccessful(tx, items), results(tx, {item.number for item in items if item.completed})
+    jobs, sources = (
+        _unsuccessful(tx, items),
+        results(tx, {item.number for item in items if item.completed}),
+    )
     for item in items:
         if item.completed and (problem := sources[item.number].problem()):
-            raise SubstitutionError(f"the result of item {item.name} of step {loop.name!r} {problem}")
+            raise SubstitutionError(
+                f"the result of item {item.name} of step {loop.name!r} {problem}"
+            )
     return [
         {
             "item": value,
@@ -84,4 +103,7 @@ def _of_items(tx: Transaction, loop: Outcome) -> list[dict[str, Any]]:
 
 
 def _unsuccessful(tx: Transaction, outcomes: Sequence[Outcome]) -> dict[int, Job]:
-    return {job.number: job for job in tx.load_many([outcome.number for outcome in outcomes if not outcome.completed])}
+    return {
+        job.number: job
+        for job in tx.load_many([outcome.number for outcome in outcomes if not outcome.completed])
+    }

@@ -1,7 +1,8 @@
 """Moves graphs forward after the changes that a handler made, within a budget for each transaction.
 
-Handlers only note which nodes may be able to proceed. Examining a node reads everything from the rows, so it is safe to
-examine one late, or more than once. Nodes that do not fit in the budget are left to a deferred task.
+Handlers only note which nodes may be able to proceed. Examining a node reads everything from the
+rows, so it is safe to examine one late, or more than once. Nodes that do not fit in the budget are
+left to a deferred task.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ def advance(tx: Transaction) -> list[Effect]:
         if staged.ended_watches:
             slots.release_finished(tx)
         if staged.finished_steps:
-            staged.graph_nodes.update(row[0] for row in tx.db.run_each("graph_dependents", staged.finished_steps))
+            staged.graph_nodes.update(
+                row[0] for row in tx.db.run_each("graph_dependents", staged.finished_steps)
+            )
             staged.finished_steps = []
         if not staged.graph_nodes:
             return effects

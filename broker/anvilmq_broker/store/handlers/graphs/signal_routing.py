@@ -40,17 +40,23 @@ def approve(tx: Transaction, step: Job, command: SendSignal) -> Applied:
     # A graph that a handler called can belong to another queue than the job that the request names.
     if (rejection := queue_scope.check([step], command.allowed)) is not None:
         return Applied(rejection, [])
-    # The signal is stored in any case, so that a step that starts later finds it, and a repeated request is recognized.
+    # The signal is stored in any case, so that a step that starts later finds it, and a repeated
+    # request is recognized.
     applied = signals.send_to(tx, step, command)
     if not isinstance(applied.outcome, SentSignal) or step.terminal:
         return applied
     if not applied.outcome.existing:
-        approval_rows.put_decision(tx.db, step.number, Decision(True, command.token_name, tx.now_ms))
+        approval_rows.put_decision(
+            tx.db, step.number, Decision(True, command.token_name, tx.now_ms)
+        )
     sent = replace(applied.outcome, approval=not applied.outcome.existing)
     if not step.started_at_ms:
         return Applied(sent, applied.effects)
-    # Completing the step here, rather than in a later wave, keeps its timeout from overtaking an accepted signal.
-    change = step_rules.complete(tx.load_many([step.number])[0], command.value, tx.now_ms, command.content_type)
+    # Completing the step here, rather than in a later wave, keeps its timeout from overtaking an
+    # accepted signal.
+    change = step_rules.complete(
+        tx.load_many([step.number])[0], command.value, tx.now_ms, command.content_type
+    )
     return Applied(replace(sent, state=change.job.state), applied.effects + saving.save(tx, change))
 
 
@@ -65,7 +71,12 @@ def _send_to_handlers(tx: Transaction, target: Job, command: SendSignal) -> Appl
     def send() -> Applied | Rejection:
         results = [signals.send_to(tx, receiver, command) for receiver in receivers]
         rejected = (result.outcome for result in results if isinstance(result.outcome, Rejection))
-        return next(rejected, Applied(results[-1].outcome, [effect for result in results for effect in result.effects]))
+        return next(
+            rejected,
+            Applied(
+                results[-1].outcome, [effect for result in results for effect in result.effects]
+            ),
+        )
 
     result = tx.undo_if_rejected(send)
     return Applied(result, []) if isinstance(result, Rejection) else result
@@ -75,14 +86,24 @@ def find_step(tx: Transaction, target: Job, name: str) -> Job | Rejection:
     """Return the signal step with this name. `target` is the flow's root or the step itself."""
     assert target.flow is not None
     rows = tx.db.run("graph_step_named", target.flow.number, name)
-    named = {number: owner for number, info, owner in rows if graph_rows.decode_info(info).kind is StepKind.SIGNAL}
-    steps = tx.load_many([number for number, owner in named.items() if target.number in (number, owner)])
+    named = {
+        number: owner
+        for number, info, owner in rows
+        if graph_rows.decode_info(info).kind is StepKind.SIGNAL
+    }
+    steps = tx.load_many(
+        [number for number, owner in named.items() if target.number in (number, owner)]
+    )
     if named and not steps:
         steps = [node for node in subtrees.descendants(tx, target) if node.number in named]
         # One signal must never approve several steps, such as one for each item of a loop.
         if len(steps) > 1:
-            return rejections.ambiguous_signal(name, next((step for step in steps if not step.terminal), steps[0]))
+            return rejections.ambiguous_signal(
+                name, next((step for step in steps if not step.terminal), steps[0])
+            )
     if steps:
         return steps[0]
     infos = graph_rows.infos(tx.db, target.flow.number).values()
-    return rejections.no_signal_step(target, name, [key for key, info in infos if info.kind is StepKind.SIGNAL])
+    return rejections.no_signal_step(
+        target, name, [key for key, info in infos if info.kind is StepKind.SIGNAL]
+    )

@@ -1,11 +1,11 @@
 """Grants and frees the slots of templates that limit their concurrent runs (rule 9.14).
 
-Each row of `slots` is a graph that holds a slot or waits in line for one. The row watches one unfinished job of its
-graph, which is the graph's own job at first. The numbers of the watched jobs are cached, so finishing any other job costs
-no statement.
+Each row of `slots` is a graph that holds a slot or waits in line for one. The row watches one
+unfinished job of its graph, which is the graph's own job at first. The numbers of the watched jobs
+are cached, so finishing any other job costs no statement.
 
-The limit is read from the template whenever a slot is granted, so an edit does not have to change any row. A row's own
-`max_holders` applies only after its template has been deleted.
+The limit is read from the template whenever a slot is granted, so an edit does not have to change
+any row. A row's own `max_holders` applies only after its template has been deleted.
 """
 
 from __future__ import annotations
@@ -41,7 +41,9 @@ def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejectio
 
 def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
     """Request a slot for a graph, and return whether it may start now. If not, it keeps its place in line."""
-    held = tx.db.scalar("holds_slot", job.number)  # None if the graph neither holds a slot nor is in line.
+    held = tx.db.scalar(
+        "holds_slot", job.number
+    )  # None if the graph neither holds a slot nor is in line.
     if held is not None:
         return bool(held)
     limits = CurrentLimits(tx.db)
@@ -75,7 +77,8 @@ def jobs_in_held_slots(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 def release_finished(tx: Transaction) -> None:
     """Examine each graph whose watched job has ended, and free its slot or its place in line if the graph is done.
 
-    A graph that holds a slot and still has an unfinished job keeps the slot, and its row watches that job instead.
+    A graph that holds a slot and still has an unfinished job keeps the slot, and its row watches
+    that job instead.
     """
     staged = tx.staged
     ended = sorted(staged.ended_watches)
@@ -84,7 +87,8 @@ def release_finished(tx: Transaction) -> None:
         staged.run_slot_watches[number] = False
     finished = []
     for graph, holds_slot in tx.db.run_each("slots_watching", ended):
-        # For a graph in line, the watched job is the graph itself, so it has ended and has nothing left to run.
+        # For a graph in line, the watched job is the graph itself, so it has ended and has nothing
+        # left to run.
         remaining = tx.db.scalar("unfinished_job_of_graph", graph) if holds_slot else None
         if remaining is None:
             finished.append(graph)
@@ -100,7 +104,8 @@ def release(tx: Transaction, graphs: Sequence[int]) -> None:
         return
     freed = {slot for (slot,) in tx.db.run_each("delete_slots", graphs)}
     if freed and tx.staged.pinned:
-        # While a run holds a slot, its finished parent jobs are pinned, which exempts them from deletion by retention.
+        # While a run holds a slot, its finished parent jobs are pinned, which exempts them from
+        # deletion by retention.
         pinned = {number for (number,) in tx.db.run_each("pinned_jobs_of_graphs", graphs)}
         if pinned:
             pins.unpin(tx, sorted(pinned))
@@ -112,22 +117,30 @@ def release(tx: Transaction, graphs: Sequence[int]) -> None:
 def review(tx: Transaction, task: ReviewSlots) -> None:
     """Apply a template's edited limit to one page of waiters, and leave the next page to a deferred task.
 
-    If the template no longer has a limit, its waiters all start. Otherwise they get whatever slots are free under the
-    new limit. The waiters can be in many lines, because each concurrency key has its own.
+    If the template no longer has a limit, its waiters all start. Otherwise they get whatever slots
+    are free under the new limit. The waiters can be in many lines, because each concurrency key has
+    its own.
     """
     if not tx.has_run_slots:
         return
     rows = tx.db.run("slots_page", task.after, _ROWS_PER_REVIEW)
-    next_after: int | None = None  # The position at which the next task continues, or None if this is the last.
+    next_after: int | None = (
+        None  # The position at which the next task continues, or None if this is the last.
+    )
     if len(rows) == _ROWS_PER_REVIEW:
         next_after, *_ = rows[-1]
-    waiters = {graph: slot for graph, slot, template, held in rows if template == task.template and not held}
+    waiters = {
+        graph: slot
+        for graph, slot, template, held in rows
+        if template == task.template and not held
+    }
     limits = CurrentLimits(tx.db)
     # `max_holders` returns None only if the template exists and has no limit. It returns
     # `own_limit` for a deleted template, so any number will do for this test.
     is_limit_removed = bool(waiters) and limits.max_holders(task.template, own_limit=1) is None
     if is_limit_removed:
-        # Take the waiters out of line. Granting them slots could stall behind other templates' runs in a shared line.
+        # Take the waiters out of line. Granting them slots could stall behind other templates' runs
+        # in a shared line.
         release(tx, list(waiters))
         tx.staged.graph_nodes.update(waiters)
     else:
@@ -135,7 +148,9 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
         for slot in dict.fromkeys(waiters.values()):
             granted |= _grant(tx, slot, limits)
             if len(granted) >= _GRANTS_PER_REVIEW:
-                next_after = task.after  # The next task repeats this page, to reach its remaining lines.
+                next_after = (
+                    task.after
+                )  # The next task repeats this page, to reach its remaining lines.
                 break
         tx.staged.graph_nodes |= granted
     if next_after is not None:

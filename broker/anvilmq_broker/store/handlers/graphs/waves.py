@@ -42,7 +42,8 @@ class Task(NamedTuple):
     """The work to do for one node.
 
     Attributes:
-        act: Receives the results of `inputs` by name, and can raise SubstitutionError to fail the node.
+        act: Receives the results of `inputs` by name, and can raise SubstitutionError to fail the
+            node.
         inputs: The steps or items whose results it needs.
         jobs: The numbers of the other jobs that it needs.
     """
@@ -62,15 +63,18 @@ def _needs_step_outcomes(job: Job, step: Step) -> bool:
     if step.kind not in _OWNERS:
         return False
     is_unstarted = bool(job.graph_flags & UNRESOLVED)
-    unfinished_steps = job.pending - 1  # `pending` has one extra count, so that only the broker can finish the graph.
+    unfinished_steps = (
+        job.pending - 1
+    )  # `pending` has one extra count, so that only the broker can finish the graph.
     return is_unstarted or unfinished_steps <= step.cleanup_steps
 
 
 class Wave:
     """One pass over a set of graph nodes. It plans a task for each node, loads what the tasks need, and runs them.
 
-    A wave has a budget, in units of work. `graph_nodes` is the set of nodes that later waves must examine, and the
-    nodes that do not fit are left there. An owner is a node that contains steps: a root, or a step that runs a template.
+    A wave has a budget, in units of work. `graph_nodes` is the set of nodes that later waves must
+    examine, and the nodes that do not fit are left there. An owner is a node that contains steps: a
+    root, or a step that runs a template.
     """
 
     def __init__(self, tx: Transaction, numbers: list[int], units: int) -> None:
@@ -82,15 +86,20 @@ class Wave:
         self._definitions = graph_rows.definitions(tx.db, numbers)
         steps = {number: graph.step_of(node) for number, node in self._definitions.items()}
         dependents = [number for number in numbers if steps[number].depends_on]
-        owners = [number for number, job in self._jobs.items() if _needs_step_outcomes(job, steps[number])]
+        owners = [
+            number for number, job in self._jobs.items() if _needs_step_outcomes(job, steps[number])
+        ]
         step_rows = tx.db.run_each("step_outcomes", owners) if owners else []
         loops = [job for job in self._jobs.values() if steps[job.number].kind is StepKind.FOR_EACH]
-        # A running loop is examined whenever an item finishes, so it reads only the items that it can act on. Other
-        # loops read all of their items. `pending` is the number of unfinished items plus one.
+        # A running loop is examined whenever an item finishes, so it reads only the items that it
+        # can act on. Other loops read all of their items. `pending` is the number of unfinished
+        # items plus one.
         running_loops = {job.number for job in loops if job.started_at_ms and job.pending > 1}
         other_loops = [job.number for job in loops if job.number not in running_loops]
         item_rows = tx.db.run_each("item_outcomes", other_loops) if other_loops else []
-        self._loop_progress = {number: self._load_progress(number, steps[number]) for number in running_loops}
+        self._loop_progress = {
+            number: self._load_progress(number, steps[number]) for number in running_loops
+        }
         self._dependencies = graph_rows.outcomes(
             tx.db.run_each("dependency_outcomes", dependents) if dependents else []
         )
@@ -99,9 +108,12 @@ class Wave:
         self._with_completed_dependent = {
             number for _, number, *_, completed_dependent in step_rows if completed_dependent
         }
-        # An approval stores the signals that it has received as checkpoints. `durable` means that it has some.
+        # An approval stores the signals that it has received as checkpoints. `durable` means that
+        # it has some.
         signalled = [
-            number for number in numbers if steps[number].kind is StepKind.SIGNAL and self._jobs[number].durable
+            number
+            for number in numbers
+            if steps[number].kind is StepKind.SIGNAL and self._jobs[number].durable
         ]
         self._signals = checkpoint_rows.load(tx.db, signalled, steps=False) if signalled else {}
         self._changes: list[Change] = []
@@ -114,8 +126,13 @@ class Wave:
         """Run the tasks that fit in the budget, save their changes, and return the effects."""
         tx = self._tx
         tasks = self._affordable([task for job in self._jobs.values() if (task := self._plan(job))])
-        self._jobs |= {job.number: job for job in tx.load_many([number for task in tasks for number in task.jobs])}
-        results = outcomes.results(tx, {outcome.number for task in tasks for outcome in task.inputs})
+        self._jobs |= {
+            job.number: job
+            for job in tx.load_many([number for task in tasks for number in task.jobs])
+        }
+        results = outcomes.results(
+            tx, {outcome.number for task in tasks for outcome in task.inputs}
+        )
         self._spent = 0  # Loading and running each get the whole budget.
         for task in tasks:
             if self._defer_if_over_budget(task.job):
@@ -123,11 +140,13 @@ class Wave:
             try:
                 task.act({outcome.name: results[outcome.number] for outcome in task.inputs})
             except expansion.Blocked:
-                # The node's template needs a key that a bulk add has reserved. Use up the budget, so that this node
-                # and the remaining tasks are left to a later wave.
+                # The node's template needs a key that a bulk add has reserved. Use up the budget,
+                # so that this node and the remaining tasks are left to a later wave.
                 self._spent = self._units
                 tx.staged.graph_nodes.add(task.job.number)
-            except SubstitutionError as error:  # For example, the node refers to a result that is missing.
+            except (
+                SubstitutionError
+            ) as error:  # For example, the node refers to a result that is missing.
                 self._changes.append(step_rules.fail(task.job, str(error), tx.now_ms))
         tx.staged.graph_work += self._spent
         if self._payloads:
@@ -145,7 +164,11 @@ class Wave:
         failures = 0 if step.max_failures is None else db.scalar("count_failed_items", loop)
         if failures > (step.max_failures or 0):
             return failures, dict(db.run("unstarted_items", loop))
-        free = step.parallelism - db.scalar("count_released_items", loop) if step.parallelism else self._units + 1
+        free = (
+            step.parallelism - db.scalar("count_released_items", loop)
+            if step.parallelism
+            else self._units + 1
+        )
         rows = db.run("held_items", loop, min(free, self._units + 1)) if free > 0 else []
         return 0, dict(rows)
 
@@ -156,13 +179,21 @@ class Wave:
         lets them run. If the step is skipped or fails instead, they would wait forever.
         """
         # `pending` is the number of unfinished children plus one.
-        ended = [change.before for change in self._changes if change.ended and change.before.pending > 1]
+        ended = [
+            change.before for change in self._changes if change.ended and change.before.pending > 1
+        ]
         abandoned = {
-            job.number: job for parent in ended for job in subtrees.descendants(self._tx, parent) if job.is_held
+            job.number: job
+            for parent in ended
+            for job in subtrees.descendants(self._tx, parent)
+            if job.is_held
         }
         # Their own changes in this wave must not revive them.
         self._changes = [change for change in self._changes if change.job.number not in abandoned]
-        cancelled = (lifecycle.cancel(job, "its step did not run", self._tx.now_ms) for job in abandoned.values())
+        cancelled = (
+            lifecycle.cancel(job, "its step did not run", self._tx.now_ms)
+            for job in abandoned.values()
+        )
         self._changes += filter(None, cancelled)
 
     def _affordable(self, tasks: list[Task]) -> list[Task]:
@@ -172,7 +203,11 @@ class Wave:
         for task in tasks:
             if self._defer_if_over_budget(task.job):
                 continue
-            size = sum(outcome.result_bytes for outcome in task.inputs if outcome.number not in counted_results)
+            size = sum(
+                outcome.result_bytes
+                for outcome in task.inputs
+                if outcome.number not in counted_results
+            )
             counted_results.update(outcome.number for outcome in task.inputs)
             self._spent += size // BYTES_PER_UNIT + len(task.jobs)
             selected.append(task)
@@ -188,29 +223,37 @@ class Wave:
     def _plan(self, job: Job) -> Task | None:
         """Return the task that moves a node forward, or None if it has nothing to do yet.
 
-        The cases are a running graph, a node that is being stopped, an item of a loop, a step that has yet to start,
-        and finally a running approval or loop.
+        The cases are a running graph, a node that is being stopped, an item of a loop, a step that
+        has yet to start, and finally a running approval or loop.
         """
         node = self._definitions[job.number]
         now = self._tx.now_ms
         step = graph.step_of(node)
         dependencies = self._dependencies[job.number]
-        is_running_graph = step.kind in _OWNERS and not job.graph_flags & UNRESOLVED  # Starting clears the flag.
+        is_running_graph = (
+            step.kind in _OWNERS and not job.graph_flags & UNRESOLVED
+        )  # Starting clears the flag.
         if is_running_graph:
             return self._plan_owner(job, step)
         if job.is_stopping:
             if job.graph_flags & OWNER:
-                # The graph was stopped before it started. Start it anyway, or its children could never finish.
+                # The graph was stopped before it started. Start it anyway, or its children could
+                # never finish.
                 return Task(job, lambda _: self._open(job, node, parameters=b""))
             return self._plan_stop(job)
         if step.in_loop:
             # An item that runs a template waits until its loop has started it.
             return Task(job, lambda _: self._open_item(job, node)) if job.started_at_ms else None
         referenced_steps = {*step.uses, *step.reads}
-        inputs = [outcome for outcome in dependencies if outcome.completed and outcome.name in referenced_steps]
+        inputs = [
+            outcome
+            for outcome in dependencies
+            if outcome.completed and outcome.name in referenced_steps
+        ]
         is_running_loop_or_approval = job.is_jobless and job.started_at_ms
         if not is_running_loop_or_approval:
-            # The step starts, unless the outcomes of its dependencies skip it or its inputs are too large.
+            # The step starts, unless the outcomes of its dependencies skip it or its inputs are too
+            # large.
             skip = step_rules.skip_for_dependencies(job, step, dependencies, now)
             ending = skip or step_rules.check_inputs(job, inputs, now)
             if ending is not None:
@@ -229,7 +272,8 @@ class Wave:
         if not step.cleanup:
             self._bypass_warnings.check(job, node, dependencies)
         elif any(outcome.name in step.uses and not outcome.completed for outcome in dependencies):
-            # The clean-up step cannot run, because it needs the result of a step that did not complete.
+            # The clean-up step cannot run, because it needs the result of a step that did not
+            # complete.
             reports.warn_in_flow(self._tx, job, f"clean-up step {node.key!r}: {job.finish_message}")
 
     def _plan_owner(self, job: Job, step: Step) -> Task | None:
@@ -257,14 +301,20 @@ class Wave:
         """Return the task that builds a successful graph's result and completes the graph."""
         if step.is_tree:
             # The template is a tree of jobs. Its root is the only child, and supplies the result.
-            return Task(job, lambda sources: self._complete(job, *sources[children[0].name].stored), children)
+            return Task(
+                job,
+                lambda sources: self._complete(job, *sources[children[0].name].stored),
+                children,
+            )
         if step.result:  # The graph declares its own result.
             return self._plan_result(job, step, children)
         # By default, the result combines those of the steps that no completed step depends on.
         last_steps = [
             child
             for child in children
-            if child.completed and not child.cleanup and child.number not in self._with_completed_dependent
+            if child.completed
+            and not child.cleanup
+            and child.number not in self._with_completed_dependent
         ]
         build = partial(step_rules.root_result, last_steps, is_step=step.kind is StepKind.TEMPLATE)
         inputs = step_rules.select_results(last_steps)  # Those that fit in the result's size limit.
@@ -273,22 +323,33 @@ class Wave:
     def _plan_result(self, job: Job, step: Step, children: list[Outcome]) -> Task:
         """Complete a graph with the result that it declares. Its work is done, so a problem fails only the readers."""
         used = references.found_in(step.result)
-        names, problem = {reference.source for reference in used}, step_rules.check_result_inputs(used, children)
+        names, problem = (
+            {reference.source for reference in used},
+            step_rules.check_result_inputs(used, children),
+        )
 
         def give_up(cause: str) -> None:
-            self._complete(job, *step_rules.unavailable(f"the graph's result cannot be built: {cause}"))
+            self._complete(
+                job, *step_rules.unavailable(f"the graph's result cannot be built: {cause}")
+            )
 
         def build(results: Sources) -> None:
             try:
-                sources, cost = outcomes.load(self._tx, job, replace(step, reads=tuple(names)), children)
+                sources, cost = outcomes.load(
+                    self._tx, job, replace(step, reads=tuple(names)), children
+                )
                 self._spent += cost
-                self._complete(job, references.resolve(step.result, {**results, **sources}, MAX_RESULT_BYTES))
+                self._complete(
+                    job, references.resolve(step.result, {**results, **sources}, MAX_RESULT_BYTES)
+                )
             except SubstitutionError as error:
                 give_up(str(error))
 
         if problem:
             return Task(job, lambda _: give_up(problem))
-        return Task(job, build, [child for child in children if child.completed and child.name in names])
+        return Task(
+            job, build, [child for child in children if child.completed and child.name in names]
+        )
 
     def _plan_stop(self, job: Job) -> Task | None:
         """Finish a node that is stopping or whose clean-up failed, once its children have finished."""
@@ -300,10 +361,16 @@ class Wave:
         failed = cleanup.failures(job, children)
 
         def fail(_: Sources) -> None:
-            error = cleanup.outcome(job, failed, self._jobs.get(failed[0].number) if failed else None)[1]
+            error = cleanup.outcome(
+                job, failed, self._jobs.get(failed[0].number) if failed else None
+            )[1]
             cause = self._jobs.get(broken[0].number)
-            problem = step_rules.describe_failures("clean-up step" if broken[0].cleanup else "step", broken, cause)
-            self._changes.append(cleanup.fail(job, [error, problem], now, cause.ref if cause else None))
+            problem = step_rules.describe_failures(
+                "clean-up step" if broken[0].cleanup else "step", broken, cause
+            )
+            self._changes.append(
+                cleanup.fail(job, [error, problem], now, cause.ref if cause else None)
+            )
 
         return Task(job, fail, jobs=[outcome.number for outcome in (broken[0], *failed[:1])])
 
@@ -319,7 +386,9 @@ class Wave:
         # `failures` is 0 unless the loop has more failed items than it tolerates.
         failures, next_items = self._loop_progress[job.number]
         if failures:
-            return Task(job, lambda _: self._skip_items(list(next_items), failures), jobs=list(next_items))
+            return Task(
+                job, lambda _: self._skip_items(list(next_items), failures), jobs=list(next_items)
+            )
         # Each item costs one unit of the budget. A later wave handles those that do not fit.
         if len(next_items) > self._units:
             self._tx.staged.graph_nodes.add(job.number)
@@ -354,22 +423,34 @@ class Wave:
     def _start(self, job: Job, node: NewNode, results: Sources) -> None:
         step, now = graph.step_of(node), self._tx.now_ms
         is_approval, sources = step.kind is StepKind.SIGNAL, self._with_outcomes(job, step, results)
-        if step.when and (warning := step_rules.missing_result_warning(node.key, step.when, sources)):
+        if step.when and (
+            warning := step_rules.missing_result_warning(node.key, step.when, sources)
+        ):
             reports.warn_in_flow(self._tx, job, warning)
-        if step.when and (skip := step_rules.skip_for_condition(job, step.when, sources, now, is_approval=is_approval)):
+        if step.when and (
+            skip := step_rules.skip_for_condition(
+                job, step.when, sources, now, is_approval=is_approval
+            )
+        ):
             self._changes.append(skip)
         elif step.kind is StepKind.JOB:
             self._release(job, node.job.data if references.in_payload(node.job) else None, sources)
         elif is_approval:
             self._await_signal(job, step.timeout_ms)
         elif step.kind in _OWNERS:
-            self._open(job, node, references.resolve(node.job.data, sources, self._tx.limits.max_payload_bytes))
+            self._open(
+                job,
+                node,
+                references.resolve(node.job.data, sources, self._tx.limits.max_payload_bytes),
+            )
         else:
             values, existing = (
                 step_rules.items_of(step, sources),
                 {int(item.name) for item in self._children[job.number]},
             )
-            if missing := {index: value for index, value in enumerate(values) if index not in existing}:
+            if missing := {
+                index: value for index, value in enumerate(values) if index not in existing
+            }:
                 self._spent += self._expander.add_items(job, node, missing)
             self._set_payload(job, msgspec.json.encode(values))
             self._changes.append(step_rules.start(job, now, new_items=len(missing)))
@@ -399,12 +480,18 @@ class Wave:
             if not may_start:
                 self._wait_for_slot(job, step.concurrency, added_count)
                 return
-        self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=added_count, timeout_ms=step.timeout_ms))
+        self._changes.append(
+            step_rules.start(
+                job, self._tx.now_ms, new_items=added_count, timeout_ms=step.timeout_ms
+            )
+        )
         if not added_count:
             # The existing children may all have finished, so let a later wave check the graph.
             self._tx.staged.graph_nodes.add(job.number)
         # The unfinished ones were waiting for the graph to start, and can now proceed.
-        self._tx.staged.graph_nodes.update(child.number for child in existing_children if child.unfinished)
+        self._tx.staged.graph_nodes.update(
+            child.number for child in existing_children if child.unfinished
+        )
 
     def _wait_for_slot(self, job: Job, limit: RunLimit, added_count: int) -> None:
         """Start the timer that limits a graph's wait for a slot, unless it is already waiting.
@@ -419,7 +506,9 @@ class Wave:
 
     def _begin_cleanup(self, job: Job, step: Step) -> None:
         self._changes.append(cleanup.begin(job, step.cleanup_limit_ms, self._tx.now_ms))
-        self._tx.staged.graph_nodes.update(child.number for child in self._children[job.number] if child.cleanup)
+        self._tx.staged.graph_nodes.update(
+            child.number for child in self._children[job.number] if child.cleanup
+        )
 
     def _skip_items(self, numbers: list[int], failures: int) -> None:
         items = (self._jobs[number] for number in numbers)
@@ -429,7 +518,9 @@ class Wave:
         now = self._tx.now_ms
         if early := self._signals.get(job.number):
             started = replace(job, started_at_ms=now)
-            self._changes.append(step_rules.complete(started, early[0].value, now, early[0].content_type))
+            self._changes.append(
+                step_rules.complete(started, early[0].value, now, early[0].content_type)
+            )
             self._spent += len(early[0].value) // BYTES_PER_UNIT
         else:
             self._changes.append(step_rules.start(job, now, timeout_ms=timeout_ms))
@@ -437,7 +528,9 @@ class Wave:
     def _release(self, job: Job, document: bytes | None, sources: Sources) -> None:
         tx = self._tx
         if document is not None and job.graph_flags & UNRESOLVED:
-            self._set_payload(job, references.resolve(document, sources, tx.limits.max_payload_bytes))
+            self._set_payload(
+                job, references.resolve(document, sources, tx.limits.max_payload_bytes)
+            )
         self._changes.append(step_rules.release(job, tx.context))
 
     def _set_payload(self, job: Job, payload: bytes) -> None:
@@ -445,7 +538,9 @@ class Wave:
         self._tx.staged.bytes += len(payload)
         self._spent += len(payload) // BYTES_PER_UNIT
 
-    def _release_items(self, job: Job, node: NewNode, due: Mapping[int, str], results: Sources) -> None:
+    def _release_items(
+        self, job: Job, node: NewNode, due: Mapping[int, str], results: Sources
+    ) -> None:
         """Give a loop's next items their payloads and let them run, until the budget is spent.
 
         `due` maps each item's job number to its index in the loop's list, as a string. `results`
@@ -467,7 +562,9 @@ class Wave:
                     values = values or step_rules.items_of(step, sources)
                     # References to the item's own value use the empty name.
                     with_item = {**sources, "": Source(bytes(values[int(key)]))}
-                    payload = references.resolve(payload, with_item, self._tx.limits.max_payload_bytes)
+                    payload = references.resolve(
+                        payload, with_item, self._tx.limits.max_payload_bytes
+                    )
             except SubstitutionError as error:
                 # Fail only this item. Failing the loop would leave the others waiting forever.
                 self._changes.append(step_rules.fail(item_job, str(error), self._tx.now_ms))
@@ -480,15 +577,23 @@ class Wave:
             else:
                 self._release(item_job, document=None, sources={})
 
-    def _finish_items(self, job: Job, node: NewNode, items: list[Outcome], sources: Sources) -> None:
+    def _finish_items(
+        self, job: Job, node: NewNode, items: list[Outcome], sources: Sources
+    ) -> None:
         step, present = graph.step_of(node), {item.name for item in items}
-        expected = map(str, range(len(step_rules.items_of(step, self._with_outcomes(job, step, sources)))))
-        failed = step_rules.failed_items(items) + [Outcome(0, name) for name in expected if name not in present]
+        expected = map(
+            str, range(len(step_rules.items_of(step, self._with_outcomes(job, step, sources))))
+        )
+        failed = step_rules.failed_items(items) + [
+            Outcome(0, name) for name in expected if name not in present
+        ]
         skipped = [item for item in items if item.reason in step_rules.SKIPPED]
         if skipped or len(failed) > (step.max_failures or 0):
             self._fail_by(job, "item", failed or skipped)
         else:
-            self._complete(job, *step_rules.array_result([item for item in items if item.completed], sources))
+            self._complete(
+                job, *step_rules.array_result([item for item in items if item.completed], sources)
+            )
 
     def _complete(self, job: Job, result: bytes, content_type: str = "") -> None:
         self._tx.staged.bytes += len(result)
@@ -496,4 +601,6 @@ class Wave:
 
     def _fail_by(self, job: Job, noun: str, failed: list[Outcome]) -> None:
         first = self._jobs.get(failed[0].number)
-        self._changes.append(step_rules.fail_by_outcomes(job, noun, failed, first, self._tx.context))
+        self._changes.append(
+            step_rules.fail_by_outcomes(job, noun, failed, first, self._tx.context)
+        )

@@ -1,7 +1,7 @@
 """Finds additional jobs to start from groups whose concurrency is above 1.
 
-Only a group's next job, its head, is in the ready queue. The jobs behind it are its followers. Loading them together
-saves a claim from repeating its statements for each one.
+Only a group's next job, its head, is in the ready queue. The jobs behind it are its followers.
+Loading them together saves a claim from repeating its statements for each one.
 """
 
 from __future__ import annotations
@@ -18,27 +18,38 @@ from anvilmq_broker.store.transaction import Transaction
 def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) -> list[DeliveryRow]:
     """Return up to `limit` followers, taking one from each group in turn.
 
-    `heads` must be all of the due jobs at the most urgent priority, so that no follower overtakes another job.
+    `heads` must be all of the due jobs at the most urgent priority, so that no follower overtakes
+    another job.
     """
-    groups = group_rows.load(tx.db, queue.id, tx.controls(queue).settings, [h.group_id for h in heads if h.group_id])
-    spare = {group.group_id: count for group in groups if (count := group.allowance(tx.now_ms) - 1) > 0}
+    groups = group_rows.load(
+        tx.db, queue.id, tx.controls(queue).settings, [h.group_id for h in heads if h.group_id]
+    )
+    spare = {
+        group.group_id: count for group in groups if (count := group.allowance(tx.now_ms) - 1) > 0
+    }
     if not spare:
         return []
     depth = min(max(spare.values()), (limit + len(spare) - 1) // len(spare))
-    rows = [DeliveryRow(*row) for row in tx.db.run_each("claim_followers", list(spare), queue.id, depth)]
+    rows = [
+        DeliveryRow(*row) for row in tx.db.run_each("claim_followers", list(spare), queue.id, depth)
+    ]
     by_group: dict[str | None, list[DeliveryRow]] = {head.group_id: [] for head in heads}
     for row in sorted(rows, key=lambda row: (row.order_key, row.number)):
         by_group[row.group_id].append(row)
     for group in groups:
         allowed = by_group[group.group_id][: spare.get(group.group_id, 0)]
         by_group[group.group_id] = _startable(group, allowed, heads[0].priority, tx.now_ms)
-    followers = [row for turn in zip_longest(*by_group.values()) for row in turn if row is not None][:limit]
+    followers = [
+        row for turn in zip_longest(*by_group.values()) for row in turn if row is not None
+    ][:limit]
     if followers:
         tx.db.run_each("clear_solo", [row.number for row in followers])
     return followers
 
 
-def _startable(group: Group, rows: list[DeliveryRow], priority: int, now_ms: int) -> list[DeliveryRow]:
+def _startable(
+    group: Group, rows: list[DeliveryRow], priority: int, now_ms: int
+) -> list[DeliveryRow]:
     def can_start(row: DeliveryRow) -> bool:
         is_due = group.due_at(row.run_at, row.order_key or 0) <= now_ms
         return row.priority == priority and is_due and not row.has_expired(now_ms)

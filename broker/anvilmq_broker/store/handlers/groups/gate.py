@@ -1,7 +1,8 @@
 """Keeps each unblocked group's next job (its head) in the ready queue, and other grouped jobs out (rule 3.6).
 
-Handlers only record which groups they touched. `refresh` then recomputes those groups from their jobs, with a fixed
-number of statements per queue. There is no lock that a crash or a removal could leave behind.
+Handlers only record which groups they touched. `refresh` then recomputes those groups from their
+jobs, with a fixed number of statements per queue. There is no lock that a crash or a removal could
+leave behind.
 """
 
 from __future__ import annotations
@@ -51,7 +52,8 @@ def take_effects(tx: Transaction) -> list[protocol.Effect]:
 
 def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bool:
     """Recompute the group of each job that just started. Return whether any group queued its next job."""
-    # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within one millisecond.
+    # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within
+    # one millisecond.
     sequences = dict(zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True))
     for group_id in _serve_serial(tx, queue, sequences):
         del sequences[group_id]
@@ -67,11 +69,14 @@ def refund_starts(tx: Transaction, queue: Queue, jobs: Sequence[Job]) -> None:
     refresh(tx)
     group_ids = sorted({job.group_id for job in jobs})
     groups = {
-        group.group_id: group for group in group_rows.load(tx.db, queue.id, tx.controls(queue).settings, group_ids)
+        group.group_id: group
+        for group in group_rows.load(tx.db, queue.id, tx.controls(queue).settings, group_ids)
     }
     for job in jobs:
         group = groups[job.group_id]
-        group.rate_level = group.rate_limit.level_without(group.rate_level, job.started_at_ms, tx.now_ms)
+        group.rate_level = group.rate_limit.level_without(
+            group.rate_level, job.started_at_ms, tx.now_ms
+        )
     _update(tx, queue, groups.values())
 
 
@@ -83,10 +88,14 @@ def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
     rows = [(*key, job.number, job.created_ms) for key, job in first.items()]
     for key in sorted(tx.db.run_rows("halt_groups", rows, tx.now_ms)):
         job = first[key]
-        tx.log.add_control(events.Kind.GROUP_HALTED, job.queue, job.group_id, (job.number, job.created_ms))
+        tx.log.add_control(
+            events.Kind.GROUP_HALTED, job.queue, job.group_id, (job.number, job.created_ms)
+        )
 
 
-def apply_settings(tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings) -> None:
+def apply_settings(
+    tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings
+) -> None:
     """Update the groups that a change to their queue's settings affects. The new settings must already be staged."""
     if rate_changed := after.group_rate_limit != before.group_rate_limit:
         tx.db.run("refill_group_buckets", queue.id, tx.now_ms)
@@ -94,7 +103,9 @@ def apply_settings(tx: Transaction, queue: Queue, before: QueueSettings, after: 
     if after.group_concurrency != before.group_concurrency:
         low, high = sorted((before.group_concurrency, after.group_concurrency))
         _recompute_pages(tx, queue, tx.db.run("groups_with_active_between", queue.id, low, high))
-    if (rate_changed or after.ordering_delay_ms != before.ordering_delay_ms) and tx.has_groups(queue.id):
+    if (rate_changed or after.ordering_delay_ms != before.ordering_delay_ms) and tx.has_groups(
+        queue.id
+    ):
         recompute_all(tx, queue)
 
 
@@ -102,7 +113,11 @@ def postpone_early_heads(tx: Transaction, queue: Queue, heads: Sequence[Delivery
     """Requeue the jobs that were queued under a shorter ordering delay and are not due yet. Return their number."""
     if not (delay_ms := tx.controls(queue).settings.ordering_delay_ms):
         return 0
-    early = [(head.group_id,) for head in heads if head.group_id and (head.order_key or 0) + delay_ms > tx.now_ms]
+    early = [
+        (head.group_id,)
+        for head in heads
+        if head.group_id and (head.order_key or 0) + delay_ms > tx.now_ms
+    ]
     _recompute_pages(tx, queue, early)
     return len(early)
 
@@ -157,7 +172,9 @@ def _serve_serial(tx: Transaction, queue: Queue, sequences: Mapping[str, int]) -
     if not is_serial(tx.controls(queue).settings):
         return ()
     states = map(int, (GroupState.READY, GroupState.BUSY, GroupState.NO_BACKLOG))
-    served = dict[str, int](tx.db.run_pairs("serve_serial_groups", sequences, queue.id, tx.now_ms, *states))
+    served = dict[str, int](
+        tx.db.run_pairs("serve_serial_groups", sequences, queue.id, tx.now_ms, *states)
+    )
     adjust_count(tx, queue, GroupState.READY, -len(served))
     for state, count in Counter(served.values()).items():
         adjust_count(tx, queue, state, count)
@@ -191,8 +208,8 @@ def _recompute(
 ) -> bool:
     """Update the groups, and return whether any of them queued its next job.
 
-    `changes` holds the change in each group's number of unfinished jobs. `starts` holds how many jobs each group just
-    started, and its new sequence number in the ready queue.
+    `changes` holds the change in each group's number of unfinished jobs. `starts` holds how many
+    jobs each group just started, and its new sequence number in the ready queue.
     """
     groups = list(group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes)))
     for group in groups:
@@ -259,7 +276,9 @@ class _Writes:
         if self._enqueued:
             tx.db.run_rows("enqueue_heads", self._enqueued)
             tx.mark_queued(queue, self.earliest)
-            staged.queued_heads[queue.name] = min(self.earliest, staged.queued_heads.get(queue.name, NEVER))
+            staged.queued_heads[queue.name] = min(
+                self.earliest, staged.queued_heads.get(queue.name, NEVER)
+            )
         if self._saved:
             tx.db.run_rows("save_groups", self._saved, queue.id)
         if self._deleted:

@@ -1,6 +1,7 @@
 """Adjusts stored deadlines after the wall clock has been set far back.
 
-Relative delays, relative expiry times, rate limits and finish times move back with the clock. Absolute times do not.
+Relative delays, relative expiry times, rate limits and finish times move back with the clock.
+Absolute times do not.
 """
 
 from __future__ import annotations
@@ -54,5 +55,12 @@ def _rewind_waits(tx: Transaction, back_ms: int) -> None:
     """Shift the waits, except for the dates of sleeps. A handler that wakes before its date suspends again."""
     shifted = tx.db.run("rewind_waits", back_ms, tx.now_ms)
     if keys := [(number, Kind.SLEEP, name) for number, kind, name in shifted if kind == Kind.SLEEP]:
-        dated = ((key[0], sleep) for key, sleep in checkpoint_rows.find(tx.db, keys).items() if sleep.details.dated)
-        checkpoint_rows.put(tx.db, [(number, replace(one, due_at_ms=one.due_at_ms + back_ms)) for number, one in dated])
+        dated = (
+            (key[0], sleep)
+            for key, sleep in checkpoint_rows.find(tx.db, keys).items()
+            if sleep.details.dated
+        )
+        checkpoint_rows.put(
+            tx.db,
+            [(number, replace(one, due_at_ms=one.due_at_ms + back_ms)) for number, one in dated],
+        )

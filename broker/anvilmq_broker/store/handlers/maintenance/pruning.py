@@ -1,9 +1,10 @@
 """Deletes expired rows in bounded passes.
 
-A child is kept until its parent completes or is deleted, because the parent may be retried (rule 1.12). A job that halts
-its group is kept until the group is resumed. When a pass finds such a job, it pins the job, which removes it from the
-retention indexes. The exception is a failed child that is marked as expendable, which stops blocking its parent.
-The parents inside a nested graph are kept until it frees its slot, because only their edges lead to its unfinished jobs.
+A child is kept until its parent completes or is deleted, because the parent may be retried (rule
+1.12). A job that halts its group is kept until the group is resumed. When a pass finds such a job,
+it pins the job, which removes it from the retention indexes. The exception is a failed child that
+is marked as expendable, which stops blocking its parent. The parents inside a nested graph are kept
+until it frees its slot, because only their edges lead to its unfinished jobs.
 """
 
 from __future__ import annotations
@@ -84,7 +85,9 @@ def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
     now, first_kept = tx.now_ms, tx.staged.next_event - tx.limits.max_events
-    more |= len(own) > limit or any(at_ms is not None and at_ms <= now for at_ms in next_due.values())
+    more |= len(own) > limit or any(
+        at_ms is not None and at_ms <= now for at_ms in next_due.values()
+    )
     for find, delete, args in (
         ("expired_groups", "delete_groups", (now,)),
         ("expired_receipts", "delete_receipts", (now,)),
@@ -111,10 +114,13 @@ def _forget_idle_producers(tx: Transaction, limit: int) -> int:
     """Delete the responses of producers that can no longer retry, and return their number."""
     staged, used_before = tx.staged, tx.now_ms - retention.PRODUCER_IDLE_MS
     unfolded = {
-        name: response for name, response in tx.cache.unfolded.producers.items() if name not in staged.producers
+        name: response
+        for name, response in tx.cache.unfolded.producers.items()
+        if name not in staged.producers
     }
     if not (
-        any(one.used_at_ms < used_before for one in unfolded.values()) or tx.db.run("idle_producers", used_before, 1)
+        any(one.used_at_ms < used_before for one in unfolded.values())
+        or tx.db.run("idle_producers", used_before, 1)
     ):
         return 0
     # The table does not show the latest requests until they have been folded.
@@ -133,7 +139,9 @@ def _detach_expendable(tx: Transaction, rows: list[Row]) -> tuple[list[Row], lis
 
 
 def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
-    failed = [number for number, is_needed, _, state, *_ in rows if is_needed and state > State.COMPLETED]
+    failed = [
+        number for number, is_needed, _, state, *_ in rows if is_needed and state > State.COMPLETED
+    ]
     numbers = {
         number
         for number, headers in (tx.db.run_each("blocking_children", failed) if failed else [])
@@ -144,7 +152,10 @@ def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
     children = tx.load_many(sorted(numbers))
     changes = saving.ChangeBuffer(tx, children)
     changes.detach({child.number: child for child in children})
-    rows = [(number, is_needed and number not in numbers, *others) for number, is_needed, *others in rows]
+    rows = [
+        (number, is_needed and number not in numbers, *others)
+        for number, is_needed, *others in rows
+    ]
     return rows, changes.write()
 
 
@@ -155,7 +166,9 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     """
     deleted: list[int] = []
     needed: list[int] = []
-    remembered: list[int] = []  # Deleted jobs whose custom IDs or results are copied for the event log.
+    remembered: list[
+        int
+    ] = []  # Deleted jobs whose custom IDs or results are copied for the event log.
     # `is_needed` does not cover the parent jobs inside a nested run that holds a concurrency slot.
     # They must stay too, because the run finds its unfinished jobs through them.
     in_slots: set[int] = set()
@@ -188,9 +201,14 @@ def _expendable_jobs(tx: Transaction) -> list[Row]:
     firsts = tx.db.run_each("first_finished", keys) if keys else []
     oldest = sorted((at_ms, key) for key, at_ms in firsts if at_ms is not None)
     page = MAX_FREED_JOBS // max(1, min(len(oldest), MAX_KEYS_PER_PASS))
-    pages = [tx.db.run("oldest_completed_sizes", queue_of(key), page) for _, key in oldest[:MAX_KEYS_PER_PASS]]
+    pages = [
+        tx.db.run("oldest_completed_sizes", queue_of(key), page)
+        for _, key in oldest[:MAX_KEYS_PER_PASS]
+    ]
     # After this time, a job that was not read could be older than one that was.
-    unread = [rows[-1][0] for rows in pages if len(rows) == page] + [at_ms for at_ms, _ in oldest[len(pages) :]]
+    unread = [rows[-1][0] for rows in pages if len(rows) == page] + [
+        at_ms for at_ms, _ in oldest[len(pages) :]
+    ]
     horizon_ms, selected = min(unread, default=math.inf), list[Row]()
     for finished_ms, size, *row in heapq.merge(*pages, key=itemgetter(0)):
         if wanted <= 0 or finished_ms > horizon_ms:

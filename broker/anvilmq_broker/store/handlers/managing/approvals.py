@@ -22,10 +22,17 @@ def decide(tx: Transaction, command: DecideApproval) -> Applied:
     """Send the step its signal or cancel it, either of which records the decision. The first decision wins."""
     target = tx.load(command.ref)
     if target is None or target.flow is None:
-        return Applied(rejections.flow_not_found(command.ref) if target else rejections.job_not_found(command.ref), [])
+        return Applied(
+            rejections.flow_not_found(command.ref)
+            if target
+            else rejections.job_not_found(command.ref),
+            [],
+        )
     *parents, name = command.step.split(".")
     for key in parents:
-        children = tx.load_many([row[2] for row in tx.db.run_rows("children_by_key", [(target.number, key)])])
+        children = tx.load_many(
+            [row[2] for row in tx.db.run_rows("children_by_key", [(target.number, key)])]
+        )
         if not children:
             message = f"step: {command.step!r} does not exist, or the loop or template that contains it has not started"
             return Applied(Rejection("INVALID_FIELD", message, "step"), [])
@@ -33,7 +40,9 @@ def decide(tx: Transaction, command: DecideApproval) -> Applied:
     name = name or next((own for own, _ in tx.db.run("graph_step_info", target.number)), "")
     step = signal_routing.find_step(tx, target, name)
     if isinstance(step, Rejection):
-        return Applied(Rejection(step.reason, step.message.replace("name:", "step:", 1), "step"), [])
+        return Applied(
+            Rejection(step.reason, step.message.replace("name:", "step:", 1), "step"), []
+        )
     if (rejection := queue_scope.check([step], command.allowed)) is not None:
         return Applied(rejection, [])
     earlier = approval_rows.decisions(tx.db, [step.number]).get(step.number)
@@ -43,7 +52,9 @@ def decide(tx: Transaction, command: DecideApproval) -> Applied:
         signal = SendSignal(step.ref, name, command.value, token_name=command.token_name)
         applied = signal_routing.approve(tx, step, signal)
     else:
-        applied = cancellations.cancel_job(tx, CancelJob(step.ref, command.reason, token_name=command.token_name))
+        applied = cancellations.cancel_job(
+            tx, CancelJob(step.ref, command.reason, token_name=command.token_name)
+        )
     if isinstance(applied.outcome, Rejection):
         return applied
     decision = earlier or Decision(command.approved, command.token_name, tx.now_ms)

@@ -12,7 +12,14 @@ from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult, RedriveJob, RedrivenJob
+from anvilmq_broker.domain.messages.admin import (
+    BulkAction,
+    BulkBatch,
+    BulkCursor,
+    BulkResult,
+    RedriveJob,
+    RedrivenJob,
+)
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import removals, reservations, subtrees
@@ -29,7 +36,14 @@ from anvilmq_broker.store.handlers.managing import (
 )
 from anvilmq_broker.store.handlers.managing.bulk_selection import HANDLED, MAX_JOBS, Selection
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
-from anvilmq_broker.store.protocol import BLOCKED, Administered, Applied, Effect, administered, flows_of
+from anvilmq_broker.store.protocol import (
+    BLOCKED,
+    Administered,
+    Applied,
+    Effect,
+    administered,
+    flows_of,
+)
 from anvilmq_broker.store.queries import job_scans, queue_queries
 from anvilmq_broker.store.transaction import Transaction
 
@@ -41,7 +55,8 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     if command.action in _QUEUE_ACTIONS and not _exists(tx, command.filter.queue):
         return Applied(rejections.queue_not_found(command.filter.queue), [])
     if command.dry_run:
-        # A dry run may exceed MAX_JOBS because counting is cheap, unless `skip_compensated` makes it examine each job.
+        # A dry run may exceed MAX_JOBS because counting is cheap, unless `skip_compensated` makes
+        # it examine each job.
         limit = min(command.limit, MAX_JOBS) if command.skip_compensated else command.limit
         selection = bulk_selection.select(tx, command, limit)
         if command.action in (BulkAction.RETRY, BulkAction.REDRIVE):
@@ -55,7 +70,8 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
         return Applied(BulkResult(next=selection.next), [])
     applied = _ACTIONS[command.action](tx, command, selection)
     if tx.staged.ended_deduplicated:
-        # Free the deduplication IDs of ended jobs now, because a retry later in this transaction may need them.
+        # Free the deduplication IDs of ended jobs now, because a retry later in this transaction
+        # may need them.
         applied.effects.extend(reservations.release_ended(tx))
     return _with_flows(applied)
 
@@ -68,7 +84,9 @@ def _with_flows(applied: Applied) -> Applied:
     result, effects = applied
     if not isinstance(result, BulkResult):
         return applied
-    affected_flows = [flow for effect in effects if isinstance(effect, Administered) for flow in effect.flows]
+    affected_flows = [
+        flow for effect in effects if isinstance(effect, Administered) for flow in effect.flows
+    ]
     return Applied(replace(result, flows=(*result.flows, *affected_flows)), effects)
 
 
@@ -79,36 +97,54 @@ def _exists(tx: Transaction, name: str) -> bool:
 
 def _count(command: BulkBatch, selection: Selection) -> Applied:
     jobs = selection.matches
-    active = sum(job.state is State.ACTIVE for job in jobs) if command.action is BulkAction.CANCEL else 0
+    active = (
+        sum(job.state is State.ACTIVE for job in jobs) if command.action is BulkAction.CANCEL else 0
+    )
     return Applied(BulkResult(len(jobs) - active, active, next=selection.next), [])
 
 
 def _retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     unhandled = bulk_selection.without_handled(tx, selection.matches)
     chosen = selection._replace(matches=bulk_selection.without_compensated(tx, command, unhandled))
-    result, effects = _count(command, chosen) if command.dry_run or not chosen.matches else _retry(tx, command, chosen)
+    result, effects = (
+        _count(command, chosen)
+        if command.dry_run or not chosen.matches
+        else _retry(tx, command, chosen)
+    )
     if isinstance(result, BulkResult):
-        passed = {job.number for job in selection.matches if result.next is None or job.number <= result.next.after}
+        passed = {
+            job.number
+            for job in selection.matches
+            if result.next is None or job.number <= result.next.after
+        }
         skipped = passed - {job.number for job in chosen.matches}
-        compensated = [ids.encode(job.created_ms, job.number) for job in unhandled if job.number in skipped]
+        compensated = [
+            ids.encode(job.created_ms, job.number) for job in unhandled if job.number in skipped
+        ]
         reasons = {HANDLED.reason: HANDLED.message} if len(compensated) < len(skipped) else {}
         reasons |= result.skip_reasons
-        result = replace(result, skipped=result.skipped + len(skipped), skip_reasons=reasons, ids=compensated)
+        result = replace(
+            result, skipped=result.skipped + len(skipped), skip_reasons=reasons, ids=compensated
+        )
         if command.dry_run:
             handled = skipped - {job.number for job in unhandled}
             matches = [job for job in selection.matches if job.number in handled]
-            result = replace(result, handled=[ids.encode(job.created_ms, job.number) for job in matches])
+            result = replace(
+                result, handled=[ids.encode(job.created_ms, job.number) for job in matches]
+            )
     return Applied(result, effects)
 
 
 def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     """Retry the selected jobs, and report those that are refused as skipped.
 
-    The batch may cover only the first part of the selection. The result's cursor then points to the rest.
+    The batch may cover only the first part of the selection. The result's cursor then points to the
+    rest.
     """
     trees, cursor = selection.load_subtrees(tx)
     selected = trees.tops
-    # Matching descendants join their parent's batch. Otherwise the parent could run before they were retried.
+    # Matching descendants join their parent's batch. Otherwise the parent could run before they
+    # were retried.
     matching = {job.number for job in selected}
     descendants = sorted(trees.parents.keys() - matching)
     matching.update(child.number for child in _retryable(tx, command, selection, descendants))
@@ -120,7 +156,8 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     first_graph_node = next((job for job in selected if job.graph_flags), None)
     if first_graph_node is not None:
         return _retry(tx, command, selection.before(first_graph_node.number))
-    # Any remaining graph was called by a handler. Leave its jobs out, because the plan for its caller covers them.
+    # Any remaining graph was called by a handler. Leave its jobs out, because the plan for its
+    # caller covers them.
     in_graphs = set[int]()
     for job in trees.jobs:
         if job.graph_flags or trees.parents.get(job.number) in in_graphs:
@@ -139,20 +176,26 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
-        # Each job could be retried alone, but the jobs that they called compete for a key or a concurrency slot.
-        # Shrink the batch to the oldest job, and skip that job if it is still refused.
+        # Each job could be retried alone, but the jobs that they called compete for a key or a
+        # concurrency slot. Shrink the batch to the oldest job, and skip that job if it is still
+        # refused.
         if len(selected) > 1:
             return _retry(tx, command, selection.before(selected[1].number))
         return Applied(_result(0, trees, {selected[0].number: plan}, cursor), [])
-    effects = retries.apply(tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
+    effects = retries.apply(
+        tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts
+    )
     result = _result(len(jobs), trees, refused, cursor)
     return Applied(replace(result, warnings=plan.slots.warnings), effects)
 
 
-def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -> dict[int, Rejection]:
+def _refused_jobs(
+    tx: Transaction, jobs: list[Job], allowed: list[str] | None
+) -> dict[int, Rejection]:
     """Return a rejection, by job number, for each job that cannot be retried.
 
-    Either another job now has its singleton key or deduplication ID, or the jobs that it called cannot be retried.
+    Either another job now has its singleton key or deduplication ID, or the jobs that it called
+    cannot be retried.
     """
     refused = retry_plans.key_conflicts(tx, jobs)
     for job in jobs:
@@ -165,7 +208,9 @@ def _refused_jobs(tx: Transaction, jobs: list[Job], allowed: list[str] | None) -
     return refused
 
 
-def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[Job]) -> Applied:
+def _retry_graph(
+    tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[Job]
+) -> Applied:
     """Retry the matching graph nodes in the flow of `jobs[0]`, all at once.
 
     This includes nodes that match the filter but lie beyond this batch's selection. Skipped steps
@@ -177,14 +222,19 @@ def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs
     # This batch consumes the selected jobs up to the first that is not a graph node of this flow.
     # The next batch starts with that job.
     consumed = list(
-        takewhile(lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags, selection.matches)
+        takewhile(
+            lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags,
+            selection.matches,
+        )
     )
     if len(consumed) == len(selection.matches):
         cursor = selection.next
     else:
         cursor = replace(selection.start, after=consumed[-1].number)
     matching = _retryable(tx, command, selection, graph_nodes)
-    targets = [graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED]
+    targets = [
+        graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED
+    ]
     # Earlier batches have dealt with the nodes before the cursor.
     targets = [job for job in targets if job.number > selection.start.after]
     if not targets:
@@ -195,17 +245,30 @@ def _retry_graph(tx: Transaction, command: BulkBatch, selection: Selection, jobs
         # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
-        return Applied(BulkResult(skipped=len(consumed), skip_reasons={plan.reason: plan.message}, next=cursor), [])
-    effects = retries.apply(tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts)
-    return Applied(BulkResult(plan.retried_count, next=cursor, warnings=plan.slots.warnings), effects)
+        return Applied(
+            BulkResult(
+                skipped=len(consumed), skip_reasons={plan.reason: plan.message}, next=cursor
+            ),
+            [],
+        )
+    effects = retries.apply(
+        tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts
+    )
+    return Applied(
+        BulkResult(plan.retried_count, next=cursor, warnings=plan.slots.warnings), effects
+    )
 
 
 def _retryable(
     tx: Transaction, command: BulkBatch, selection: Selection, numbers: list[int]
 ) -> list[job_scans.Candidate]:
     jobs = job_scans.load_candidates(tx.cache, tx.db, numbers)
-    matching = [job for job in jobs if bulk_selection.matches(command, job, selection.start, tx.now_ms)]
-    return bulk_selection.without_compensated(tx, command, bulk_selection.without_handled(tx, matching))
+    matching = [
+        job for job in jobs if bulk_selection.matches(command, job, selection.start, tx.now_ms)
+    ]
+    return bulk_selection.without_compensated(
+        tx, command, bulk_selection.without_handled(tx, matching)
+    )
 
 
 def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
@@ -217,11 +280,19 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
     - `skip_compensated` is set, and the failed job may have undone its work. The result lists
       these failed jobs in `ids`.
     """
-    handled, compensated = redrives.skipped_failures(tx, command, [job.number for job in selection.matches])
-    follow_ups = [job for job in selection.matches if job.number not in compensated and job.number not in handled]
+    handled, compensated = redrives.skipped_failures(
+        tx, command, [job.number for job in selection.matches]
+    )
+    follow_ups = [
+        job
+        for job in selection.matches
+        if job.number not in compensated and job.number not in handled
+    ]
     to_redrive = [] if command.dry_run else follow_ups
     results = [
-        redrives.redrive_job(tx, RedriveJob(JobRef(job.number, job.created_ms), command.filter.allowed), in_bulk=True)
+        redrives.redrive_job(
+            tx, RedriveJob(JobRef(job.number, job.created_ms), command.filter.allowed), in_bulk=True
+        )
         for job in to_redrive
     ]
     skipped = [outcome for outcome, _ in results if isinstance(outcome, Rejection)]
@@ -230,7 +301,12 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
         return Applied(BLOCKED, [])
     reasons = {HANDLED.reason: HANDLED.message} if handled else {}
     reasons |= {rejection.reason: rejection.message for rejection in skipped}
-    warnings = [text for outcome, _ in results if isinstance(outcome, RedrivenJob) for text in outcome.warnings]
+    warnings = [
+        text
+        for outcome, _ in results
+        if isinstance(outcome, RedrivenJob)
+        for text in outcome.warnings
+    ]
     result = BulkResult(
         len(follow_ups) - len(skipped),
         skipped=len(skipped) + len(compensated) + len(handled),
@@ -251,18 +327,23 @@ def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
     held += [rejections.suspended(job) for job in matches if job.number in waiting]
     reasons = {rejection.reason: rejection.message for rejection in held}
     result = BulkResult(len(jobs), skipped=len(held), skip_reasons=reasons, next=selection.next)
-    return Applied(result, edits.promote_all(tx, jobs) + administered(command.action, jobs) if jobs else [])
+    return Applied(
+        result, edits.promote_all(tx, jobs) + administered(command.action, jobs) if jobs else []
+    )
 
 
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     """Cancel the selected jobs. Those that were already asked to stop are skipped, unless the command forces it.
 
-    A jobless node is one that no worker runs, such as a graph or a loop. Its descendants must be cancelled with it.
+    A jobless node is one that no worker runs, such as a graph or a loop. Its descendants must be
+    cancelled with it.
     """
     jobs = [job for job in selection.load(tx) if command.force or not job.cancel_requested]
     if any(job.is_jobless for job in jobs):
         return _cancel_with_steps(tx, command, selection)
-    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason, force=command.force)
+    cancelled, signalled, effects = cancellations.cancel_all(
+        tx, jobs, command.reason, force=command.force
+    )
     skipped = len(selection.matches) - cancelled - signalled
     result = BulkResult(cancelled, signalled, skipped, next=selection.next)
     return Applied(replace(result, flows=flows_of(jobs)), effects)
@@ -278,17 +359,26 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
     # Reuse the check for deletions. `force=True` turns off all of it except for queue access.
     unauthorized = removals.find_blocked(trees, command.filter.allowed, force=True)
     blocked = {
-        job.number: unauthorized[job.number] for job in trees.tops if job.is_jobless and job.number in unauthorized
+        job.number: unauthorized[job.number]
+        for job in trees.tops
+        if job.is_jobless and job.number in unauthorized
     }
     matching = {job.number for job in trees.tops} - blocked.keys()
     cascading: set[int] = set()
     for job in trees.jobs:  # Parents come before their children.
-        if (job.is_jobless and job.number in matching) or trees.parents.get(job.number) in cascading:
+        if (job.is_jobless and job.number in matching) or trees.parents.get(
+            job.number
+        ) in cascading:
             cascading.add(job.number)
     jobs = [job for job in trees.jobs if job.number in matching or job.number in cascading]
-    cancelled, signalled, effects = cancellations.cancel_all(tx, jobs, command.reason, force=command.force)
+    cancelled, signalled, effects = cancellations.cancel_all(
+        tx, jobs, command.reason, force=command.force
+    )
     return Applied(
-        replace(_result(cancelled, trees, blocked, cursor), signalled=signalled, flows=flows_of(jobs)), effects
+        replace(
+            _result(cancelled, trees, blocked, cursor), signalled=signalled, flows=flows_of(jobs)
+        ),
+        effects,
     )
 
 
@@ -300,7 +390,10 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
     blocked = removals.find_blocked(trees, command.filter.allowed, force=command.force)
     needed = {} if command.force else _needed_by_workflows(tx, trees, blocked)
     # Cleaning is routine, and keeps what retention keeps without reporting it as a problem.
-    skipped, blocked = blocked if command.action is BulkAction.CLEAN else needed | blocked, needed | blocked
+    skipped, blocked = (
+        blocked if command.action is BulkAction.CLEAN else needed | blocked,
+        needed | blocked,
+    )
     jobs = trees.without(blocked)
     effects: list[Effect] = []
     removed: list[Job] = []
@@ -312,19 +405,33 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
     result = _result(len(removed), trees, skipped, cursor)
     if command.include_ids:
         matches = (job for job in trees.tops if job.number not in blocked)
-        result = replace(result, ids=[job.custom_id or ids.encode(job.created_ms, job.number) for job in matches])
+        result = replace(
+            result, ids=[job.custom_id or ids.encode(job.created_ms, job.number) for job in matches]
+        )
     return Applied(result, effects + administered(command.action, removed))
 
 
-def _needed_by_workflows(tx: Transaction, trees: Subtrees, blocked: Mapping[int, Rejection]) -> dict[int, Rejection]:
+def _needed_by_workflows(
+    tx: Transaction, trees: Subtrees, blocked: Mapping[int, Rejection]
+) -> dict[int, Rejection]:
     """Return a rejection for each finished call or step whose parent stays and has not completed (rule 1.12)."""
     nodes = {
-        job.number: job for job in trees.tops if job.terminal and job.level > 1 and (job.called or job.graph_flags)
+        job.number: job
+        for job in trees.tops
+        if job.terminal and job.level > 1 and (job.called or job.graph_flags)
     }
     edges = tx.db.run_each("ancestor_edges", sorted(nodes)) if nodes else []
     parents = {child: parent for parent, child, *_ in edges if child in nodes}
-    unfinished = {job.number for job in tx.load_many(sorted({*parents.values()})) if job.state is not State.COMPLETED}
-    needed = {child: rejections.needed_by_workflow(nodes[child]) for child in parents if parents[child] in unfinished}
+    unfinished = {
+        job.number
+        for job in tx.load_many(sorted({*parents.values()}))
+        if job.state is not State.COMPLETED
+    }
+    needed = {
+        child: rejections.needed_by_workflow(nodes[child])
+        for child in parents
+        if parents[child] in unfinished
+    }
     removed = {job.number for job in trees.without({**blocked, **needed})}
     return {number: rejection for number, rejection in needed.items() if number not in removed}
 
@@ -334,7 +441,9 @@ def _waiting_parents(tx: Transaction, jobs: list[Job], queue: str) -> list[int]:
     children = {job.number for job in jobs if job.level > 1}
     edges = tx.db.run_each("ancestor_edges", sorted(children)) if children else []
     parents = tx.load_many(sorted({parent for parent, child, *_ in edges if child in children}))
-    return [job.number for job in parents if job.queue == queue and job.state is State.WAITING_CHILDREN]
+    return [
+        job.number for job in parents if job.queue == queue and job.state is State.WAITING_CHILDREN
+    ]
 
 
 def _released_subtrees(tx: Transaction, command: BulkBatch, parents: list[int]) -> list[Job]:
@@ -344,13 +453,18 @@ def _released_subtrees(tx: Transaction, command: BulkBatch, parents: list[int]) 
     while released:
         trees = subtrees.load(tx, released)
         jobs |= {
-            job.number: job for job in trees.without(removals.find_blocked(trees, command.filter.allowed, force=False))
+            job.number: job
+            for job in trees.without(
+                removals.find_blocked(trees, command.filter.allowed, force=False)
+            )
         }
         released = released[len(trees.tops) :]
     return list(jobs.values())
 
 
-def _result(changed: int, trees: Subtrees, rejected: Mapping[int, Rejection], cursor: BulkCursor | None) -> BulkResult:
+def _result(
+    changed: int, trees: Subtrees, rejected: Mapping[int, Rejection], cursor: BulkCursor | None
+) -> BulkResult:
     # A rejected descendant is counted later, when the cursor reaches it.
     skipped = [rejected[job.number] for job in trees.tops if job.number in rejected]
     reasons = {rejection.reason: rejection.message for rejection in skipped}

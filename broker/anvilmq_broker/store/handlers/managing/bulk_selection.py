@@ -30,7 +30,8 @@ MAX_SCANNED: Final = 2_000
 _MAX_LATER_STEPS: Final = 10
 
 HANDLED: Final = Rejection(
-    "JOB_STATE", "its workflow has continued without it; to run it and the steps after it again, name it by its ID"
+    "JOB_STATE",
+    "its workflow has continued without it; to run it and the steps after it again, name it by its ID",
 )
 
 _JobT = TypeVar("_JobT", Job, Candidate)
@@ -49,7 +50,9 @@ class Selection(NamedTuple):
     def before(self, number: int) -> Selection:
         """Return the matches that are older than a job, and leave the rest for the next batch."""
         return Selection(
-            [job for job in self.matches if job.number < number], self.start, replace(self.start, after=number - 1)
+            [job for job in self.matches if job.number < number],
+            self.start,
+            replace(self.start, after=number - 1),
         )
 
     def load_subtrees(self, tx: Transaction) -> tuple[subtrees.Subtrees, BulkCursor | None]:
@@ -65,12 +68,20 @@ def select(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
     if command.action is not BulkAction.REDRIVE:
         return _scan(tx, command, limit)
     selection = _scan(tx, command, limit if command.dry_run else min(limit, MAX_REDRIVEN))
-    follow_ups = records.chains_of(tx.db, [job.number for job in selection.matches]) if selection.matches else {}
+    follow_ups = (
+        records.chains_of(tx.db, [job.number for job in selection.matches])
+        if selection.matches
+        else {}
+    )
     if command.failed_in:
         follow_ups = {
-            n: chain for n, chain in follow_ups.items() if chain and chain[-1].options.queue == command.failed_in
+            n: chain
+            for n, chain in follow_ups.items()
+            if chain and chain[-1].options.queue == command.failed_in
         }
-    return selection._replace(matches=[job for job in selection.matches if job.number in follow_ups])
+    return selection._replace(
+        matches=[job for job in selection.matches if job.number in follow_ups]
+    )
 
 
 def _scan(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
@@ -90,17 +101,21 @@ def _scan(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
 
 def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int) -> bool:
     """Return whether the action applies to the job."""
-    if job.number > cursor.last or not filters.matches(command.filter, job, job.labels, now_ms, job.details):
+    if job.number > cursor.last or not filters.matches(
+        command.filter, job, job.labels, now_ms, job.details
+    ):
         return False
     match command.action:
         case BulkAction.RETRY:
-            # Skip jobs that finished after the bulk retry began. A child that was retried with its parent may have
-            # failed again, and must not be retried twice.
+            # Skip jobs that finished after the bulk retry began. A child that was retried with its
+            # parent may have failed again, and must not be retried twice.
             return job.finished_at_ms <= cursor.started_ms
         case BulkAction.DRAIN:
             return command.include_started or not job.starts
         case BulkAction.CLEAN if command.older_than_ms:
-            return (job.finished_at_ms or job.created_ms) <= cursor.started_ms - command.older_than_ms
+            return (
+                job.finished_at_ms or job.created_ms
+            ) <= cursor.started_ms - command.older_than_ms
         case _:
             return True
 
@@ -113,7 +128,10 @@ def without_handled(tx: Transaction, jobs: Sequence[_JobT]) -> list[_JobT]:
     calls, caught = tx.load_many(sorted(callers)), set(callers)
     if calls:
         caught -= {
-            job.number for job in failures.without_handled_calls(tx, calls, tx.load_many([*{*callers.values()}]))
+            job.number
+            for job in failures.without_handled_calls(
+                tx, calls, tx.load_many([*{*callers.values()}])
+            )
         }
     handled = {number for number, node, _, has_gone_on in paths if has_gone_on or node in caught}
     return [job for job in jobs if job.number not in handled]
@@ -125,29 +143,47 @@ def without_compensated(tx: Transaction, command: BulkBatch, jobs: Sequence[_Job
     return [job for job in jobs if job.number not in skipped]
 
 
-def later_steps(tx: Transaction, jobs: Sequence[Job], restarted: Container[int] = ()) -> tuple[str, ...]:
+def later_steps(
+    tx: Transaction, jobs: Sequence[Job], restarted: Container[int] = ()
+) -> tuple[str, ...]:
     """Return the steps to warn about when these jobs are retried by ID. The `restarted` jobs forget their steps."""
     by_job = _find_later_steps(tx, [job for job in jobs if job.durable or job.flow], restarted)
-    return tuple(dict.fromkeys(name for number in sorted(by_job) for name in by_job[number]))[:_MAX_LATER_STEPS]
+    return tuple(dict.fromkeys(name for number in sorted(by_job) for name in by_job[number]))[
+        :_MAX_LATER_STEPS
+    ]
 
 
-def _find_later_steps(tx: Transaction, jobs: Sequence[_JobT], restarted: Container[int]) -> dict[int, list[str]]:
+def _find_later_steps(
+    tx: Transaction, jobs: Sequence[_JobT], restarted: Container[int]
+) -> dict[int, list[str]]:
     """Map jobs to the steps that ran after a failure in themselves, in their failed descendants, or in their callers.
 
-    Retrying an ancestor would either resume such a handler or run without it. Retrying a call would do work that its
-    caller has given up.
+    Retrying an ancestor would either resume such a handler or run without it. Retrying a call would
+    do work that its caller has given up.
     """
-    pairs = tx.db.run_each("unsuccessful_durable_jobs", [job.number for job in jobs]) if jobs else []
+    pairs = (
+        tx.db.run_each("unsuccessful_durable_jobs", [job.number for job in jobs]) if jobs else []
+    )
     handlers: dict[int, Job] = (
-        {job.number: job for job in tx.load_many(sorted({node for _, node in pairs}))} if pairs else {}
+        {job.number: job for job in tx.load_many(sorted({node for _, node in pairs}))}
+        if pairs
+        else {}
     )
     unhandled = {job.number for job in without_handled(tx, [*handlers.values()])}
     # Each entry has a job, a related handler, and that handler's call that leads to the job.
     related = [(number, node, 0) for number, node in pairs if node == number or node in unhandled]
     if nodes := [job.number for job in jobs if job.flow]:
-        calls = [(number, caller, node) for number, node, caller, _ in tx.db.run_each("failure_paths", nodes) if caller]
+        calls = [
+            (number, caller, node)
+            for number, node, caller, _ in tx.db.run_each("failure_paths", nodes)
+            if caller
+        ]
         related += calls
-        handlers |= {job.number: job for job in tx.load_many(sorted({call[1] for call in calls}))} if calls else {}
+        handlers |= (
+            {job.number: job for job in tx.load_many(sorted({call[1] for call in calls}))}
+            if calls
+            else {}
+        )
     stored = checkpoint_rows.load(tx.db, [number for number in handlers if number not in restarted])
     by_job = defaultdict[int, list[str]](list)
     for number, handler, call in sorted(related):

@@ -33,16 +33,22 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     job = tx.load(command.ref)
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    descendants = subtrees.descendants(tx, job) if command.cascade or (job.is_held and job.is_jobless) else []
+    descendants = (
+        subtrees.descendants(tx, job) if command.cascade or (job.is_held and job.is_jobless) else []
+    )
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
     if job.is_jobless and not job.terminal:
         # Cancelling an approval denies it, so record who did. This ignores other jobless nodes.
-        approval_rows.put_decision(tx.db, job.number, Decision(False, command.token_name, tx.now_ms))
+        approval_rows.put_decision(
+            tx.db, job.number, Decision(False, command.token_name, tx.now_ms)
+        )
     if command.handler_removed and job.graph_flags and not job.terminal:
         # The step's handler no longer exists, so its graph must fail even if the step is optional.
         graph_rows.make_failure_fatal(tx.db, job.number)
-    _, _, effects = cancel_all(tx, [job, *descendants], command.reason, force=command.force, target=job.number)
+    _, _, effects = cancel_all(
+        tx, [job, *descendants], command.reason, force=command.force, target=job.number
+    )
     after = tx.load(command.ref) if effects else job
     assert after is not None
     result = CancelledJob(after.state, signalled=not after.terminal, ended_before=job.terminal)
@@ -82,19 +88,23 @@ def cancel_all(
     Args:
         causes: Maps the number of each job to the run that replaces it.
         force: Whether to cancel clean-up steps too, and let no handler compensate.
-        target: The number of the job that the request names, or 0. It is cancelled even if it is a clean-up step.
+        target: The number of the job that the request names, or 0. It is cancelled even if it is a
+            clean-up step.
         timed_out: Whether the target is a graph that has passed its deadline, and therefore fails.
         reasons: With `force`, the reasons that replace `reason` for some of the jobs, by number.
 
     Returns:
-        The number of cancelled jobs, the number of jobs that were asked to stop or to clean up, and the effects.
+        The number of cancelled jobs, the number of jobs that were asked to stop or to clean up, and
+        the effects.
     """
     changes = saving.ChangeBuffer(tx, jobs)
     cancelled = 0
     signalled = 0
     interrupts: list[Effect] = []
     spared: set[int] = set()  # Clean-up steps and their descendants, which keep running.
-    waiting: dict[int, int] = {}  # The time limit of each node that must wait for clean-up before it ends.
+    waiting: dict[
+        int, int
+    ] = {}  # The time limit of each node that must wait for clean-up before it ends.
     if not force:
         spared, waiting = _spare_cleanup(tx, jobs, target, timed_out=timed_out)
     for job in jobs:
@@ -105,8 +115,16 @@ def cancel_all(
         caused_by = causes[job.number] if causes else None
         missed_deadline = timed_out and job.number == target
         if job.number in waiting:
-            # There is no change if the node is already stopping or cleaning up, but it still counts as signalled.
-            change = cleanup.stop(current, reason, waiting[job.number], tx.now_ms, caused_by, timed_out=missed_deadline)
+            # There is no change if the node is already stopping or cleaning up, but it still counts
+            # as signalled.
+            change = cleanup.stop(
+                current,
+                reason,
+                waiting[job.number],
+                tx.now_ms,
+                caused_by,
+                timed_out=missed_deadline,
+            )
             if change is None:
                 signalled += 1
             tx.staged.graph_nodes.add(job.number)
@@ -126,7 +144,9 @@ def cancel_all(
             signalled += 1
         if job.token is not None:
             cause = InterruptCause.CANCEL_REQUESTED
-            interrupts.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause, reason))
+            interrupts.append(
+                protocol.Interrupted(job.number, job.created_ms, job.token, cause, reason)
+            )
     return cancelled, signalled, changes.write() + interrupts
 
 
@@ -148,7 +168,8 @@ def _spare_cleanup(
         The numbers of the spared jobs, and the time limit in milliseconds of each node that must
         wait, by job number. A limit of 0 means none.
     """
-    # If the flow's root has timed out, there is no outer graph whose clean-up could be waiting for these jobs.
+    # If the flow's root has timed out, there is no outer graph whose clean-up could be waiting for
+    # these jobs.
     has_root_timed_out = timed_out and jobs[0].level == 1
     flows_with_cleanup = set() if has_root_timed_out else _flows_owing_cleanup(tx, jobs)
     includes_cleanup = any(job.graph_flags & CLEANUP and not job.terminal for job in jobs)
@@ -159,16 +180,20 @@ def _spare_cleanup(
     spared, waiting = cleanup.spare(jobs, parents, target, flows_with_cleanup)
     definitions = graph_rows.definitions(tx.db, sorted(waiting)) if waiting else {}
     steps = {number: graph.step_of(node) for number, node in definitions.items()}
-    # A graph that is still waiting for its concurrency slot has nothing to undo, so decide again without its jobs.
+    # A graph that is still waiting for its concurrency slot has nothing to undo, so decide again
+    # without its jobs.
     if unstarted := _jobs_without_slot(jobs, parents, steps):
         started = [job for job in jobs if job.number not in unstarted]
         spared, waiting = cleanup.spare(started, parents, target, flows_with_cleanup)
     limits = {number: step.cleanup_limit_ms for number, step in steps.items() if number in waiting}
     has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared)
     if timed_out and limits.get(target) == 0 and not has_own_cleanup:
-        # The target waits only so that an outer graph's clean-up starts after the target's steps have stopped. Without
-        # a limit, a step that never stops would keep it waiting forever, so it uses the longest limit in its flow.
-        flow = min(flows_with_cleanup)  # The jobs are the target and its descendants, so there is only one flow.
+        # The target waits only so that an outer graph's clean-up starts after the target's steps
+        # have stopped. Without a limit, a step that never stops would keep it waiting forever, so
+        # it uses the longest limit in its flow.
+        flow = min(
+            flows_with_cleanup
+        )  # The jobs are the target and its descendants, so there is only one flow.
         infos = graph_rows.infos(tx.db, flow).values()
         limits[target] = max(info.cleanup_limit_ms for _, info in infos)
     return spared, limits
@@ -177,16 +202,20 @@ def _spare_cleanup(
 def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
     """Return the numbers of the flows that still have a clean-up step to finish.
 
-    A flow is considered only if `jobs` includes one of its graphs or loops that has unfinished children.
+    A flow is considered only if `jobs` includes one of its graphs or loops that has unfinished
+    children.
     """
-    # Graphs and loops are jobless nodes. Their `pending` is the number of unfinished children plus one.
+    # Graphs and loops are jobless nodes. Their `pending` is the number of unfinished children plus
+    # one.
     busy = {job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1}
     if not busy:
         return set()
     return {flow for (flow,) in tx.db.run_each("flows_with_cleanup", sorted(busy))}
 
 
-def _jobs_without_slot(jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, Step]) -> set[int]:
+def _jobs_without_slot(
+    jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, Step]
+) -> set[int]:
     """Return the numbers of the graphs that have a concurrency limit and have not started, and of their descendants.
 
     `jobs` must list parents before their children.
@@ -204,12 +233,18 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
 
     A graph has one timer, whose meaning depends on what the graph is doing:
 
-    - Waiting for a concurrency slot, or cleaning up: the graph fails, and everything in it is cancelled.
+    - Waiting for a concurrency slot, or cleaning up: the graph fails, and everything in it is
+      cancelled.
     - Running: it has passed its deadline. Its steps are cancelled, except for the clean-up steps.
-    - Stopping: it gives up waiting for its cancelled steps, and begins to clean up, or finishes if it has no clean-up.
+    - Stopping: it gives up waiting for its cancelled steps, and begins to clean up, or finishes if
+      it has no clean-up.
     """
     job = tx.load(ref)
-    if job is None or job.terminal or not lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms):
+    if (
+        job is None
+        or job.terminal
+        or not lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms)
+    ):
         return []
     if (definition := graph_rows.definitions(tx.db, [job.number]).get(job.number)) is None:
         # Every graph has a definition, so the database is damaged.
@@ -219,11 +254,15 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
     if job.awaits_slot:
         messages = slot_timeouts.describe(tx, nodes)
         effects = saving.save(tx, slots.time_out(job, messages.run, tx.now_ms))
-        _, _, cancel_effects = cancel_all(tx, nodes, messages.other_steps, force=True, reasons=messages.failed_steps)
+        _, _, cancel_effects = cancel_all(
+            tx, nodes, messages.other_steps, force=True, reasons=messages.failed_steps
+        )
         return effects + cancel_effects
     if job.graph_flags & CLEANING:
         cleanup_awaits_slot = any(node.awaits_slot for node in nodes)
-        problem = cleanup.CLEANUP_TIMED_OUT_IN_LINE if cleanup_awaits_slot else cleanup.CLEANUP_TIMED_OUT
+        problem = (
+            cleanup.CLEANUP_TIMED_OUT_IN_LINE if cleanup_awaits_slot else cleanup.CLEANUP_TIMED_OUT
+        )
         effects = saving.save(tx, cleanup.fail(job, [job.finish_message, problem], tx.now_ms))
         _, _, cancel_effects = cancel_all(tx, nodes, problem, force=True)
         return effects + cancel_effects
@@ -235,7 +274,9 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
     # The graph is stopping, and some of its steps have ignored their cancellation.
     if not step.cleanup_steps:
         effects = saving.save(tx, cleanup.finish_stopped(job, tx.now_ms))
-        _, _, cancel_effects = cancel_all(tx, [node for node in nodes if node.is_stopping], force=True)
+        _, _, cancel_effects = cancel_all(
+            tx, [node for node in nodes if node.is_stopping], force=True
+        )
         return effects + cancel_effects
     tx.staged.graph_nodes.update(node.number for node in nodes if node.graph_flags & CLEANUP)
     return saving.save(tx, cleanup.begin(job, step.cleanup_limit_ms, tx.now_ms))

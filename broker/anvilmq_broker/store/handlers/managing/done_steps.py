@@ -35,7 +35,9 @@ def find(tx: Transaction, nodes: Sequence[Job], done: DoneSteps) -> NamedSteps |
     for name in done.names:
         job = _find_step(tx, jobs, nodes[0], name)
         if job is None:
-            return Rejection("INVALID_FIELD", f"done_step: the flow has no step {name!r}", "done_step")
+            return Rejection(
+                "INVALID_FIELD", f"done_step: the flow has no step {name!r}", "done_step"
+            )
         if job.number in seen:
             continue
         seen.add(job.number)
@@ -78,8 +80,9 @@ def obstacle_of(job: Job) -> str | None:
         return "it is not a step of a graph; retry it instead"
     if not job.terminal:
         return "it has not finished; wait for it, or cancel it first"
-    # UNRESOLVED means that the graph has not given the step its inputs since a retry restarted it. Attempts from before
-    # that restart do not count, because the step could otherwise bypass an approval that it must wait for again.
+    # UNRESOLVED means that the graph has not given the step its inputs since a retry restarted it.
+    # Attempts from before that restart do not count, because the step could otherwise bypass an
+    # approval that it must wait for again.
     if not job.starts or job.graph_flags & UNRESOLVED:
         return "it was not attempted; retry the flow instead"
     return None
@@ -105,14 +108,17 @@ def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> boo
         # step that they wanted to mark.
         return rejection_for(name, "it has already completed")
     if result and result not in [data for _, data, _ in rows]:
-        return rejection_for(name, "it has already completed with another result; retry it to replace that")
+        return rejection_for(
+            name, "it has already completed with another result; retry it to replace that"
+        )
     return True
 
 
 def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Effect]:
     """Mark steps as completed, with a note that says who did it, and return the effects.
 
-    A retry has just reset the steps. `steps` are their jobs from before that, which still have their errors and times.
+    A retry has just reset the steps. `steps` are their jobs from before that, which still have
+    their errors and times.
     """
     note = f"marked as done by {done.token_name}" if done.token_name else "marked as done"
     if done.result:
@@ -125,13 +131,19 @@ def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Eff
         reset_job = changes.jobs[earlier.number]
         change = step_rules.complete(reset_job, result, tx.now_ms, content_type)
         has_error = earlier.finish_message and earlier.state is not State.COMPLETED
-        run_time_ms = max(earlier.finished_at_ms - earlier.started_at_ms, 0) if earlier.started_at_ms else 0
+        run_time_ms = (
+            max(earlier.finished_at_ms - earlier.started_at_ms, 0) if earlier.started_at_ms else 0
+        )
         job = replace(
             change.job,
-            finish_message=truncate_message(f"{note} after: {earlier.finish_message}" if has_error else note),
-            # The retry set HELD to make the step wait for its dependencies, which it no longer needs to do.
+            finish_message=truncate_message(
+                f"{note} after: {earlier.finish_message}" if has_error else note
+            ),
+            # The retry set HELD to make the step wait for its dependencies, which it no longer
+            # needs to do.
             graph_flags=reset_job.graph_flags & ~HELD,
-            # Backdate the start, so that the step keeps its original duration although it finishes now.
+            # Backdate the start, so that the step keeps its original duration although it finishes
+            # now.
             started_at_ms=tx.now_ms - run_time_ms,
             attempt=earlier.attempt,
             compensating=False,

@@ -44,7 +44,9 @@ def _update_distinct(tx: Transaction, commands: dict[int, UpdateJob]) -> list[Ap
         elif (rejection := editing.check(job, command, tx.now_ms)) is not None:
             results[number] = Applied(rejection, [])
         else:
-            edits.append((command, editing.update(job, command, tx.context, partial(_next_position, tx))))
+            edits.append(
+                (command, editing.update(job, command, tx.context, partial(_next_position, tx)))
+            )
     if edits:
         effects, edited = _save(tx, edits), [change.job for _, change in edits]
         numbers = [job.number for job in edited]
@@ -53,8 +55,12 @@ def _update_distinct(tx: Transaction, commands: dict[int, UpdateJob]) -> list[Ap
         for job in edited:
             queue, number = tx.get_or_create_queue(job.queue), job.number
             reported = view.with_ordering_delay(job, tx.controls(queue).settings)
-            record = view.full_record(reported, bodies[number], attempts[number], queue.rules, node=nodes.get(number))
-            results[number] = Applied(EditedJob(record), [*effects, Administered(job.queue, "update", 1)])
+            record = view.full_record(
+                reported, bodies[number], attempts[number], queue.rules, node=nodes.get(number)
+            )
+            results[number] = Applied(
+                EditedJob(record), [*effects, Administered(job.queue, "update", 1)]
+            )
             effects = []
     return [results[number] for number in commands]
 
@@ -73,7 +79,9 @@ def _save(tx: Transaction, edits: list[tuple[UpdateJob, Change]]) -> list[Effect
         if command.content_type is not None:
             rows["set_content_types"].append((job.number, command.content_type or None))
         if command.delay_ms is not None or command.run_at_ms is not None:
-            rows["set_delay_starts"].append((job.number, 0 if command.delay_ms is None else tx.now_ms))
+            rows["set_delay_starts"].append(
+                (job.number, 0 if command.delay_ms is None else tx.now_ms)
+            )
     effects = saving.save_all(tx, [change for _, change in edits])
     for statement, values in rows.items():
         tx.db.run_rows(statement, values)
@@ -87,11 +95,14 @@ def promote_job(tx: Transaction, command: PromoteJob) -> Applied:
         return Applied(rejections.job_not_found(command.ref), [])
     state = view.effective_state(job.state, job.run_at_ms, tx.now_ms)
     if state is not State.DELAYED:
-        reported = view.with_ordering_delay(job, tx.controls(tx.get_or_create_queue(job.queue)).settings)
+        reported = view.with_ordering_delay(
+            job, tx.controls(tx.get_or_create_queue(job.queue)).settings
+        )
         if view.reported_state(reported, tx.now_ms) is State.DELAYED:
             return Applied(rejections.in_ordering_delay(job), [])
         return Applied(rejections.job_state(replace(job, state=state), "delayed jobs"), [])
-    # A job without a sleep runs too, because a new version of its handler may no longer have the wait.
+    # A job without a sleep runs too, because a new version of its handler may no longer have the
+    # wait.
     suspensions.end_timers(tx, [job], sleeps=True)
     return Applied(Done(), [*promote_all(tx, [job]), Administered(job.queue, "promote", 1)])
 

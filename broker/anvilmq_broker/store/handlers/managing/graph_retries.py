@@ -37,14 +37,20 @@ class Reset(NamedTuple):
 
     Attributes:
         jobs: The jobs to reset, in the order in which they are queued.
-        restarted: The jobs among them that start from scratch, each with the options that apply when it is released.
+        restarted: The jobs among them that start from scratch, each with the options that apply
+            when it is released.
         removed: The items and other descendants of those jobs.
-        templates: The current template of each graph that continues, or None if a graph around it pins that.
-        nesting_steps: For each of those graphs that is a run of its own without a template, the steps that may run one.
-        graphs: The nodes of graphs whose outcomes depend on the retry, whether or not they have finished.
+        templates: The current template of each graph that continues, or None if a graph around it
+            pins that.
+        nesting_steps: For each of those graphs that is a run of its own without a template, the
+            steps that may run one.
+        graphs: The nodes of graphs whose outcomes depend on the retry, whether or not they have
+            finished.
         reopened: The runs among the jobs, which may have to take a slot again.
-        is_plain_tree: Whether the flow is known to have no graph or durable handler, and so no slots or saved steps.
-        markable: In a retry that marks steps as done, the other unsuccessful steps that it could also mark.
+        is_plain_tree: Whether the flow is known to have no graph or durable handler, and so no
+            slots or saved steps.
+        markable: In a retry that marks steps as done, the other unsuccessful steps that it could
+            also mark.
     """
 
     jobs: Sequence[Job]
@@ -61,7 +67,8 @@ class Reset(NamedTuple):
 class StoredGraph:
     """The jobs and steps of one flow, which can contain several graphs. Nodes are identified by their job numbers.
 
-    A retry either restarts a node from scratch, or resumes it with the children and checkpoints that it already has.
+    A retry either restarts a node from scratch, or resumes it with the children and checkpoints
+    that it already has.
     """
 
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
@@ -70,12 +77,16 @@ class StoredGraph:
             nodes = flows.nodes_of(tx, root)
         self.jobs = {job.number: job for job in nodes}
         self._db = tx.db
-        self._marked_done: set[int] = set()  # The steps that the retry marks as done instead of running.
+        self._marked_done: set[int] = (
+            set()
+        )  # The steps that the retry marks as done instead of running.
         self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
         self._children: defaultdict[int, list[int]] = defaultdict(list)
         for child, parent in self._parents.items():
             self._children[parent].append(child)
-        self._step_infos: dict[int, StepInfo] = {}  # Summaries of the nodes that have a stored step definition.
+        self._step_infos: dict[
+            int, StepInfo
+        ] = {}  # Summaries of the nodes that have a stored step definition.
         self._step_names: dict[int, str] = {}
         # By graph, the job number of each step name.
         self._steps: defaultdict[int, dict[str, int]] = defaultdict(dict)
@@ -89,21 +100,28 @@ class StoredGraph:
         for steps in self._steps.values():
             cleanups = [number for number in steps.values() if self._step_infos[number].cleanup]
             for number in steps.values():
-                # A graph must clean up again after any ordinary step runs again, so clean-up depends on every one.
+                # A graph must clean up again after any ordinary step runs again, so clean-up
+                # depends on every one.
                 if not self._step_infos[number].cleanup:
                     self._dependents[number] += cleanups
                 for name in self._step_infos[number].depends_on:
                     self._dependents[steps[name]].append(number)
 
-    def plan(self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False) -> Reset | Rejection:
+    def plan(
+        self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False
+    ) -> Reset | Rejection:
         """Decide which jobs a retry resets and which it deletes, or return a rejection. This writes nothing.
 
         Args:
-            targets: The finished steps and items to retry. Passing a graph's root retries all of its failed steps.
+            targets: The finished steps and items to retry. Passing a graph's root retries all of
+                its failed steps.
             allowed: The queue patterns that the caller may access, or None for all queues.
             restart: Whether the targets start from scratch, like the steps downstream of them.
         """
-        queues = [*(job.queue for job in self.jobs.values()), *(info.queue for info in self._step_infos.values())]
+        queues = [
+            *(job.queue for job in self.jobs.values()),
+            *(info.queue for info in self._step_infos.values()),
+        ]
         if (rejection := queue_scope.check_queues(set(queues), allowed)) is not None:
             return rejection
         for target in targets:
@@ -115,7 +133,8 @@ class StoredGraph:
         if (owner := self._find_cleaning(chosen_and_ancestors)) is not None:
             return rejections.cleaning_up(owner)
 
-        # A restarted node starts from scratch, so its descendants are deleted. The other nodes keep their progress.
+        # A restarted node starts from scratch, so its descendants are deleted. The other nodes keep
+        # their progress.
         restarted = self._restarted(chosen, chosen_and_ancestors, targets if restart else ())
         removed = self._descendants(restarted)
         reopened = {number for number in chosen_and_ancestors if self.jobs[number].terminal}
@@ -127,11 +146,15 @@ class StoredGraph:
         to_reset = [job for job in candidates if _has_progressed(job)]
         if (rejection := self._check_idle(to_reset, removed)) is not None:
             return rejection
-        start_options = {job.number: self._start_options(job) for job in to_reset if job.number in restarted}
+        start_options = {
+            job.number: self._start_options(job) for job in to_reset if job.number in restarted
+        }
 
         # The graphs that resume switch to the current versions of their templates.
         to_run = {job.number for job in to_reset} - self._marked_done
-        templates = self._current_templates(chosen_and_ancestors - restarted, to_run, removed_numbers)
+        templates = self._current_templates(
+            chosen_and_ancestors - restarted, to_run, removed_numbers
+        )
         if isinstance(templates, Rejection):
             return templates
         # A root without a template of its own can still have steps that run templates.
@@ -143,14 +166,22 @@ class StoredGraph:
         runs = self._reopened_runs(job for job in to_reset if job.number not in restarted)
         children_first = to_reset[::-1]
         return Reset(
-            children_first, start_options, removed, templates, nesting_steps, frozenset(chosen_and_ancestors), runs
+            children_first,
+            start_options,
+            removed,
+            templates,
+            nesting_steps,
+            frozenset(chosen_and_ancestors),
+            runs,
         )
 
-    def plan_with_done(self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None) -> Reset | Rejection:
+    def plan_with_done(
+        self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None
+    ) -> Reset | Rejection:
         """Plan a retry of the whole graph in which `steps` are marked as done, or return a rejection.
 
-        Those steps do not run again, so they keep their children and checkpoints. The plan's `markable` lists the other
-        failed or cancelled steps that the user could also mark as done.
+        Those steps do not run again, so they keep their children and checkpoints. The plan's
+        `markable` lists the other failed or cancelled steps that the user could also mark as done.
         """
         for name, step in steps.items():
             if obstacle := self._obstacle_to_done(root, step):
@@ -161,12 +192,17 @@ class StoredGraph:
             return reset
         resumed = {job.number for job in reset.jobs} - reset.restarted.keys()
         for name, step in steps.items():
-            # If an earlier step runs again, this one's inputs may change, so it would have to start from scratch.
+            # If an earlier step runs again, this one's inputs may change, so it would have to start
+            # from scratch.
             if step.number not in resumed:
-                return done_steps.rejection_for(name, "the retry repeats a step before it; repair that step first")
+                return done_steps.rejection_for(
+                    name, "the retry repeats a step before it; repair that step first"
+                )
         others = [self.jobs[number] for number in resumed - self._marked_done]
         markable = frozenset(
-            job.number for job in others if job.state in _UNSUCCESSFUL and not self._obstacle_to_done(root, job)
+            job.number
+            for job in others
+            if job.state in _UNSUCCESSFUL and not self._obstacle_to_done(root, job)
         )
         return reset._replace(markable=markable)
 
@@ -184,7 +220,8 @@ class StoredGraph:
     def _reopened_runs(self, resumed: Iterable[Job]) -> dict[int, ReopenedRun]:
         """Return the finished runs of graph templates among the resumed jobs, by job number.
 
-        These runs may need a concurrency slot again. A template that is a plain tree of jobs has no slots.
+        These runs may need a concurrency slot again. A template that is a plain tree of jobs has no
+        slots.
         """
         runs = {}
         for job in resumed:
@@ -207,28 +244,44 @@ class StoredGraph:
 
     def _template_name(self, number: int) -> str:
         """Return the name of the template that a step or a flow's root runs, or an empty string if there is none."""
-        name: str | None = self._step_infos[number].template or self._db.scalar("template_of_flow", number)
+        name: str | None = self._step_infos[number].template or self._db.scalar(
+            "template_of_flow", number
+        )
         return name or ""
 
     def _choose(self, targets: Sequence[Job]) -> set[int]:
         """Return the numbers of the nodes that must run again.
 
-        These are the targets themselves, the failed nodes inside them, and, if a target is an item of a loop, the items
-        that the loop skipped. A root is normally left out, because only its failed steps need to run.
+        These are the targets themselves, the failed nodes inside them, and, if a target is an item
+        of a loop, the items that the loop skipped. A root is normally left out, because only its
+        failed steps need to run.
         """
         non_roots = {job.number for job in targets if self._kind(job.number) is not StepKind.ROOT}
         chosen = non_roots | {number for job in targets for number in self._failures(job)}
-        # A root whose clean-up failed, or that was cancelled or timed out, may have no failed step, so it is included.
-        chosen |= {job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED}
-        chosen |= {job.number for job in targets if job.terminal and (job.cancel_requested or job.timed_out)}
+        # A root whose clean-up failed, or that was cancelled or timed out, may have no failed step,
+        # so it is included.
+        chosen |= {
+            job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED
+        }
+        chosen |= {
+            job.number
+            for job in targets
+            if job.terminal and (job.cancel_requested or job.timed_out)
+        }
         # Items of one loop have the same siblings, so one target per parent is enough.
         one_per_parent = {self._parents.get(number): number for number in non_roots}
-        return chosen | {skipped for number in one_per_parent.values() for skipped in self._skipped_siblings(number)}
+        return chosen | {
+            skipped
+            for number in one_per_parent.values()
+            for skipped in self._skipped_siblings(number)
+        }
 
     def _restarted(self, chosen: set[int], path: set[int], forced: Sequence[Job]) -> set[int]:
         """Return the nodes that start from scratch, because their inputs may change or the caller asks for it."""
         roots = {job.number for job in forced if self._kind(job.number) is StepKind.ROOT}
-        restarted = _reachable(path, self._dependents) | {number for number in chosen if self._keeps_old_result(number)}
+        restarted = _reachable(path, self._dependents) | {
+            number for number in chosen if self._keeps_old_result(number)
+        }
         restarted |= {job.number for job in forced} - roots
         restarted |= {number for number in path if self._parents.get(number) in roots}
         # Only its template can recreate the children of a tree's root.
@@ -241,7 +294,8 @@ class StoredGraph:
         for job in (*reset, *removed, *self._descendants(steps)):
             if job.state is State.ACTIVE:
                 return rejections.step_active(job, self._step_name(job.number))
-        # Deleting an unfinished clean-up step would abandon its work. A graph awaiting its slot has nothing to undo.
+        # Deleting an unfinished clean-up step would abandon its work. A graph awaiting its slot has
+        # nothing to undo.
         awaiting_slot = [job.number for job in self.jobs.values() if job.awaits_slot]
         unstarted = _reachable(awaiting_slot, self._children)
         for job in removed:
@@ -289,7 +343,9 @@ class StoredGraph:
             templates[number] = None if inherits_pin else current
             if inherits_pin or (current and current.spec.pins_runs):
                 pinned.add(number)
-                if (rejection := self._check_steps_defined(number, name, current, yet_to_run)) is not None:
+                if (
+                    rejection := self._check_steps_defined(number, name, current, yet_to_run)
+                ) is not None:
                     return rejection
         return templates
 
@@ -302,7 +358,8 @@ class StoredGraph:
         """
         defined: set[str] = set()
         if current:
-            # A template that is a plain tree of jobs runs as one step, which has the template's name.
+            # A template that is a plain tree of jobs runs as one step, which has the template's
+            # name.
             defined = {node.key if node.step else name for node in current.spec.nodes}
         for step_name, step_number in self._steps[number].items():
             if step_number in yet_to_run and step_name not in defined:
@@ -317,7 +374,10 @@ class StoredGraph:
         required = graph.step_of(graph_rows.definitions(self._db, [number])[number]).version
         if not required or (current and current.spec.version == required):
             return None
-        return Rejection("JOB_STATE", f"{describe_version(name, current, required)}; restore it, or start a new run")
+        return Rejection(
+            "JOB_STATE",
+            f"{describe_version(name, current, required)}; restore it, or start a new run",
+        )
 
     def _check_retained(self, target: Job) -> Rejection | None:
         """Reject a retry if retention has deleted part of the graphs around `target`.
@@ -341,7 +401,11 @@ class StoredGraph:
         """Return a graph that has stopped its steps or is cleaning up after them, if the retry would reset one."""
         for number in path:
             parent = self.jobs.get(self._parents.get(number, 0))
-            is_ending = parent and not parent.terminal and (parent.is_stopping or parent.graph_flags & CLEANING)
+            is_ending = (
+                parent
+                and not parent.terminal
+                and (parent.is_stopping or parent.graph_flags & CLEANING)
+            )
             if is_ending and not self.jobs[number].graph_flags & CLEANUP:
                 return parent
         return None
@@ -349,13 +413,17 @@ class StoredGraph:
     def _failures(self, parent: Job) -> Iterator[int]:
         """Yield the numbers of the failed and cancelled descendants that a retry of this node must run again.
 
-        An optional step that failed is left out, because it does not fail its graph. An optional step that was only
-        cancelled because its parent was stopped is included, because it never had the chance to finish.
+        An optional step that failed is left out, because it does not fail its graph. An optional
+        step that was only cancelled because its parent was stopped is included, because it never
+        had the chance to finish.
         """
         if parent.number in self._marked_done or parent.state is State.COMPLETED:
             return
         was_stopped = parent.state is State.CANCELLED or parent.timed_out or parent.cancel_requested
-        was_stopped |= parent.finish_reason in (FinishReason.DEADLINE_EXCEEDED, FinishReason.SLOT_TIMEOUT)
+        was_stopped |= parent.finish_reason in (
+            FinishReason.DEADLINE_EXCEEDED,
+            FinishReason.SLOT_TIMEOUT,
+        )
         for number in self._children[parent.number]:
             job = self.jobs[number]
             is_step = number in self._step_names
@@ -365,7 +433,8 @@ class StoredGraph:
                 is_failure = job.state in _UNSUCCESSFUL
             if is_failure:
                 yield job.number
-            # An unfinished jobless node, such as a running graph or loop, can already have failed children.
+            # An unfinished jobless node, such as a running graph or loop, can already have failed
+            # children.
             may_contain_failures = is_failure if job.terminal else job.is_jobless
             if may_contain_failures:
                 yield from self._failures(job)
@@ -399,7 +468,8 @@ class StoredGraph:
     def _path(self, number: int) -> list[int]:
         """Return a node and the graph nodes above it whose outcomes depend on it, innermost first.
 
-        The path ends at a job that a handler called, because that handler decides what the job's failure means.
+        The path ends at a job that a handler called, because that handler decides what the job's
+        failure means.
         """
         path = [number]
         while not self.jobs[path[-1]].called:
@@ -423,7 +493,8 @@ class StoredGraph:
     def _start_options(self, job: Job) -> Gate:
         """Return the delay, expiry and LIFO options that apply when its graph lets a restarted job run.
 
-        A step takes them from its stored definition. Any other job keeps those that it still has, or else the defaults.
+        A step takes them from its stored definition. Any other job keeps those that it still has,
+        or else the defaults.
         """
         if job.number in self._step_infos:
             return Gate(*self._step_infos[job.number].gate)
@@ -432,12 +503,15 @@ class StoredGraph:
     def _keeps_old_result(self, number: int) -> bool:
         """Return whether a completed node would only return its old result again, unless it starts from scratch.
 
-        A loop or a nested run would reuse its children's results, and a durable handler would reuse its saved steps.
+        A loop or a nested run would reuse its children's results, and a durable handler would reuse
+        its saved steps.
         """
         if number in self._marked_done:
             return False
         has_children = self._kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
-        return (has_children or self.jobs[number].durable) and self.jobs[number].state is State.COMPLETED
+        return (has_children or self.jobs[number].durable) and self.jobs[
+            number
+        ].state is State.COMPLETED
 
     def _step_name(self, number: int) -> str:
         while number not in self._step_names and number in self._parents:

@@ -47,10 +47,14 @@ def update(tx: Transaction, command: messages.UpdateGroup) -> Applied:
             group.own_concurrency = command.concurrency or None
         if (limit := command.rate_limit) is not None:
             previous = group.rate_limit
-            group.rate_max, group.rate_window_ms = (limit.max, limit.window_ms) if limit.max else (None, None)
+            group.rate_max, group.rate_window_ms = (
+                (limit.max, limit.window_ms) if limit.max else (None, None)
+            )
             if group.rate_limit != previous:
                 group.rate_level = 0
-    record = group_queries.to_record(tx.db, tx.get_or_create_queue(command.queue).id, group, tx.now_ms)
+    record = group_queries.to_record(
+        tx.db, tx.get_or_create_queue(command.queue).id, group, tx.now_ms
+    )
     return Applied(messages.GroupFound(record), [])
 
 

@@ -1,8 +1,9 @@
 """Deletes a queue and everything in it, one batch at a time.
 
-A read-only pass first checks that every job can be deleted, so that a rejected request changes nothing. A second pass
-pauses the queue and deletes its jobs. Its receipts, deduplication IDs, groups and settings go last. If a concurrent
-change causes a rejection during the second pass, the queue is resumed.
+A read-only pass first checks that every job can be deleted, so that a rejected request changes
+nothing. A second pass pauses the queue and deletes its jobs. Its receipts, deduplication IDs,
+groups and settings go last. If a concurrent change causes a rejection during the second pass, the
+queue is resumed.
 """
 
 from __future__ import annotations
@@ -38,7 +39,9 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     applied = _run_step(tx, queue, command)
     if isinstance(applied.outcome, Rejection) and tx.controls(queue).pause_reason == _PAUSE_REASON:
         applied.effects.extend(
-            settings.save(tx, queue, replace(tx.controls(queue), paused_at_ms=None, pause_reason=""))
+            settings.save(
+                tx, queue, replace(tx.controls(queue), paused_at_ms=None, pause_reason="")
+            )
         )
     return applied
 
@@ -46,18 +49,26 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
 def _run_step(tx: Transaction, queue: Queue, command: BulkBatch) -> Applied:
     if (owner := tx.controls(queue).owner) is not None:
         return Applied(rejections.owned_by_crd(queue.name, owner, "delete", "queue"), [])
-    if not command.force and (active := tx.db.run("oldest_jobs_in_state", queue.id, int(State.ACTIVE), 0, 1)):
+    if not command.force and (
+        active := tx.db.run("oldest_jobs_in_state", queue.id, int(State.ACTIVE), 0, 1)
+    ):
         (job,) = tx.load_many([number for number, *_ in active])
         return Applied(rejections.job_active(job), [])
     if command.cursor is None or not command.cursor.verified:
         return Applied(_verify(tx, command), [])
-    trees, cursor = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS)).load_subtrees(tx)
+    trees, cursor = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS)).load_subtrees(
+        tx
+    )
     if (rejection := _check(trees, command)) is not None:
         return Applied(rejection, [])
     current = tx.controls(queue)
     paused = current if current.paused_at_ms else controls.pause(current, _PAUSE_REASON, tx.now_ms)
     effects = settings.save(tx, queue, replace(paused, obliterated=False))
-    jobs = trees.without(removals.keep_for_parents(tx, trees.tops)) if command.keep_for_parent else trees.jobs
+    jobs = (
+        trees.without(removals.keep_for_parents(tx, trees.tops))
+        if command.keep_for_parent
+        else trees.jobs
+    )
     effects += removals.delete_all(tx, jobs) + administered(command.action, jobs)
     if cursor is None and (_delete_keys(tx, queue) or gate.delete_empty(tx, queue, MAX_KEYS)):
         cursor = command.cursor

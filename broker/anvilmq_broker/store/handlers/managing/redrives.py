@@ -34,8 +34,15 @@ def redrive_job(tx: Transaction, command: RedriveJob, *, in_bulk: bool = False) 
         return Applied(rejections.job_not_found(command.ref), [])
     chain = records.chains_of(tx.db, [letter.number]).get(letter.number)
     if chain is None:
-        return Applied(rejections.cannot_redrive(letter, "is not a follow-up job; retry the failed job instead"), [])
-    result = tx.undo_if_rejected(partial(_redrive, tx, letter, chain, command.allowed, in_bulk=in_bulk))
+        return Applied(
+            rejections.cannot_redrive(
+                letter, "is not a follow-up job; retry the failed job instead"
+            ),
+            [],
+        )
+    result = tx.undo_if_rejected(
+        partial(_redrive, tx, letter, chain, command.allowed, in_bulk=in_bulk)
+    )
     return Applied(result, []) if isinstance(result, Rejection) else result
 
 
@@ -44,12 +51,15 @@ def skipped_failures(
 ) -> tuple[dict[int, JobRef], dict[int, JobRef]]:
     """Map the follow-up jobs that the command must skip to their failed jobs: the handled ones, and the compensated ones.
 
-    Only a dry run returns handled failures. A real run checks each one when its turn comes, in `redrive_job`.
+    Only a dry run returns handled failures. A real run checks each one when its turn comes, in
+    `redrive_job`.
     """
     if not ((command.skip_compensated or command.dry_run) and letters):
         return {}, {}
     refs = {
-        number: chain[-1].ref if chain else dead_letters.failed_ref(records.bodies_of(tx.db, [number])[number], chain)
+        number: chain[-1].ref
+        if chain
+        else dead_letters.failed_ref(records.bodies_of(tx.db, [number])[number], chain)
         for number, chain in records.chains_of(tx.db, letters).items()
     }
     jobs = tx.load_many(sorted({ref.number for ref in refs.values() if ref}))
@@ -75,17 +85,30 @@ def _redrive(
     if failed_ref and (failed := tx.load(failed_ref)):
         if in_bulk and not bulk_selection.without_handled(tx, [failed]):
             return bulk_selection.HANDLED
-        outcome = queue_scope.check([failed], allowed) or _retry(tx, failed, letter, body, allowed, effects)
+        outcome = queue_scope.check([failed], allowed) or _retry(
+            tx, failed, letter, body, allowed, effects
+        )
     elif chain and not chain[-1].in_flow:
-        outcome = queue_scope.check_queues([chain[-1].options.queue], allowed) or _add(tx, body, chain, effects)
+        outcome = queue_scope.check_queues([chain[-1].options.queue], allowed) or _add(
+            tx, body, chain, effects
+        )
     else:
         problem = "follows a job that has been removed and cannot be restored; add a new job or flow with its payload"
         return rejections.cannot_redrive(letter, problem)
-    return outcome if isinstance(outcome, Rejection) else Applied(outcome, effects + administered("redrive", [letter]))
+    return (
+        outcome
+        if isinstance(outcome, Rejection)
+        else Applied(outcome, effects + administered("redrive", [letter]))
+    )
 
 
 def _retry(
-    tx: Transaction, failed: Job, letter: Job, body: Body, allowed: list[str] | None, effects: list[Effect]
+    tx: Transaction,
+    failed: Job,
+    letter: Job,
+    body: Body,
+    allowed: list[str] | None,
+    effects: list[Effect],
 ) -> RedrivenJob | Rejection:
     """Retry the failed job itself, so that it keeps its ID, its place in a flow and its saved steps.
 
@@ -98,7 +121,9 @@ def _retry(
     update_results: Sequence[Applied] = []
     was_edited = letter.revision != 0
     if was_edited:
-        update_results = edits.update_jobs(tx, [UpdateJob(failed.ref, body.data, body.content_type)])
+        update_results = edits.update_jobs(
+            tx, [UpdateJob(failed.ref, body.data, body.content_type)]
+        )
     retry_result = retries.retry_job(tx, RetryJob(failed.ref, reset_attempts=True, allowed=allowed))
     for outcome, more in (*update_results, retry_result):
         if isinstance(outcome, Rejection):
@@ -109,7 +134,9 @@ def _retry(
     return RedrivenJob(failed.ref, failed.queue, retry.state, retry.later_steps, retry.warnings)
 
 
-def _add(tx: Transaction, body: Body, chain: Chain, effects: list[Effect]) -> RedrivenJob | Rejection:
+def _add(
+    tx: Transaction, body: Body, chain: Chain, effects: list[Effect]
+) -> RedrivenJob | Rejection:
     new = dead_letters.restore(body, chain[-1])
     [(added, more)] = adds.add_jobs(tx, [AddJobs([new])])
     if isinstance(added, Rejection):
@@ -120,4 +147,6 @@ def _add(tx: Transaction, body: Body, chain: Chain, effects: list[Effect]) -> Re
     effects += more
     if chain[:-1]:
         tx.db.run_rows("set_failed_jobs", [(added.first_number, dead_letters.encode(chain[:-1]))])
-    return RedrivenJob(JobRef(added.first_number, added.created_ms), new.queue, State(added.states[0]))
+    return RedrivenJob(
+        JobRef(added.first_number, added.created_ms), new.queue, State(added.states[0])
+    )

@@ -12,10 +12,23 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, step_rules
 from anvilmq_broker.domain.jobs import lifecycle, view
 from anvilmq_broker.domain.jobs.job import OWNER, Job
-from anvilmq_broker.domain.messages.flows import PlannedRetry, PlannedStep, PlanRetry, RetriedFlow, RetryFlow
+from anvilmq_broker.domain.messages.flows import (
+    PlannedRetry,
+    PlannedStep,
+    PlanRetry,
+    RetriedFlow,
+    RetryFlow,
+)
 from anvilmq_broker.domain.messages.jobs import RetriedJob, RetryJob
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import pins, receipts, removals, reservations, saving, subtrees
+from anvilmq_broker.store.handlers.common import (
+    pins,
+    receipts,
+    removals,
+    reservations,
+    saving,
+    subtrees,
+)
 from anvilmq_broker.store.handlers.common.ancestry import Ancestry
 from anvilmq_broker.store.handlers.durable import failures, holds
 from anvilmq_broker.store.handlers.graphs import progress, slots
@@ -38,15 +51,22 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     # Warn about the steps that a durable handler ran after the failure, such as a rollback.
     later_steps = retry_plans.later_steps(tx, plan)
     effects = apply(
-        tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts, lifo=command.lifo
+        tx,
+        plan,
+        reset_attempts=command.reset_attempts,
+        keep_attempts=command.keep_attempts,
+        lifo=command.lifo,
     )
-    # Advance the graphs now, so that the response shows whether a retried step was released or is still held.
+    # Advance the graphs now, so that the response shows whether a retried step was released or is
+    # still held.
     effects += progress.advance(tx)
     retried = tx.load(command.ref)
     # The job is gone if it was the root of a template's tree of jobs, because a restart deletes
     # that tree and creates it again. Report it as waiting for its children.
     state = retried.state if retried else State.WAITING_CHILDREN
-    return Applied(RetriedJob(state, later_steps, plan.pinned_templates, plan.slots.warnings), effects)
+    return Applied(
+        RetriedJob(state, later_steps, plan.pinned_templates, plan.slots.warnings), effects
+    )
 
 
 def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
@@ -72,10 +92,14 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
     done = {step.number for step in plan.done}
     removed = {job.number for reset in plan.resets for job in reset.removed}
     markable = {number for reset in plan.chosen for number in reset.markable}
-    jobs = sorted((job for reset in plan.resets for job in (*reset.jobs, *reset.removed)), key=lambda job: job.number)
+    jobs = sorted(
+        (job for reset in plan.resets for job in (*reset.jobs, *reset.removed)),
+        key=lambda job: job.number,
+    )
     listed = jobs[:_MAX_PLANNED_STEPS]
     ancestry = Ancestry(tx, listed)
-    # Sort by the path from the root, so that each item or nested step is listed directly below its parent.
+    # Sort by the path from the root, so that each item or nested step is listed directly below its
+    # parent.
     listed.sort(key=lambda job: [*reversed(ancestry.above(job.number)), job.number])
     steps = [
         PlannedStep(
@@ -139,15 +163,18 @@ def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
         effects += _discard_progress(tx, reset)
         jobs = reset.jobs
         if index > 0 or reset.removed:
-            # Reload the jobs, because an earlier reset or a deletion of their children may have changed them.
+            # Reload the jobs, because an earlier reset or a deletion of their children may have
+            # changed them.
             jobs = tx.load_many([job.number for job in jobs])
         if len(jobs) == 1 and jobs[0].on_hold:
-            # A durable job on hold is always alone in its reset. It has not finished, so it is restarted instead.
+            # A durable job on hold is always alone in its reset. It has not finished, so it is
+            # restarted instead.
             effects += holds.restart(tx, jobs[0])
         else:
             effects += _requeue(tx, jobs, reset, plan, options)
     for run, limit in plan.slots.taken:
-        # Take the slot now. Otherwise another retry in this transaction could count on the same free slot.
+        # Take the slot now. Otherwise another retry in this transaction could count on the same
+        # free slot.
         slots.take(tx, run, limit)
     return effects
 
@@ -158,8 +185,8 @@ def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
     Restarted jobs lose their children, steps, checkpoints and concurrency slots. Resumed graphs
     switch from their old template revisions to the current ones.
 
-    Jobless nodes, such as approvals, are those that no worker runs. They lose their signals and decisions even if they
-    are not restarted, so an approval is asked for again.
+    Jobless nodes, such as approvals, are those that no worker runs. They lose their signals and
+    decisions even if they are not restarted, so an approval is asked for again.
     """
     effects = removals.delete_all(tx, reset.removed)
     _switch_to_current_templates(tx, reset)
@@ -191,27 +218,38 @@ def _switch_to_current_templates(tx: Transaction, reset: Reset) -> None:
             template_uses.begin(tx.db, number, template)
         elif steps := reset.nesting_steps.get(number):
             # This graph has no template itself, but these steps of it may run one.
-            template_uses.begin_without_template(tx.db, number, graph_rows.definitions(tx.db, steps).values())
+            template_uses.begin_without_template(
+                tx.db, number, graph_rows.definitions(tx.db, steps).values()
+            )
 
 
-def _requeue(tx: Transaction, jobs: Sequence[Job], reset: Reset, plan: Plan, options: dict[str, bool]) -> list[Effect]:
+def _requeue(
+    tx: Transaction, jobs: Sequence[Job], reset: Reset, plan: Plan, options: dict[str, bool]
+) -> list[Effect]:
     """Return the finished jobs of one reset to an unfinished state, and return the effects.
 
-    A parent waits again for its retried and unfinished children. A node of a graph waits for its graph to release it.
+    A parent waits again for its retried and unfinished children. A node of a graph waits for its
+    graph to release it.
     """
     if not jobs:
         return []
-    # Discard the failures that durable handlers have saved. This also returns the child jobs that they called.
+    # Discard the failures that durable handlers have saved. This also returns the child jobs that
+    # they called.
     called = failures.reset(tx, jobs)
-    pins.unpin(tx, sorted(job.number for job in jobs))  # A pin exempts a finished job from retention.
+    pins.unpin(
+        tx, sorted(job.number for job in jobs)
+    )  # A pin exempts a finished job from retention.
     changes = saving.ChangeBuffer(tx, jobs)
     pending = _wait_for_children(tx, jobs, called, changes)
     for job in jobs:
         restart = reset.restarted.get(job.number)  # None if the job keeps its progress.
         if job.graph_flags:
-            # If the retry gives this run a new concurrency limit, its steps must wait until it has a slot.
+            # If the retry gives this run a new concurrency limit, its steps must wait until it has
+            # a slot.
             node = retry_slots.with_owner_flag(job, plan.slots.renewals)
-            change = step_rules.hold_again(node, pending[job.number], tx.context, restart, **options)
+            change = step_rules.hold_again(
+                node, pending[job.number], tx.context, restart, **options
+            )
             tx.staged.graph_nodes.add(job.number)  # Its graph will check whether it can proceed.
         else:
             # A job that starts from scratch has no earlier work to compensate for.
@@ -231,11 +269,14 @@ def _wait_for_children(
 ) -> Counter[int]:
     """Record in `changes` the children that each retried job must wait for, and return their count by parent.
 
-    A parent does not wait for the children in `called`, because its handler runs again and awaits those calls itself.
+    A parent does not wait for the children in `called`, because its handler runs again and awaits
+    those calls itself.
     """
     pending = Counter[int]()
     if retried := {job.number for job in jobs if job.flow is not None}:
-        for parent, child, failure_policy, state in tx.db.run_each("child_edges", sorted(retried), subtrees.NO_LIMIT):
+        for parent, child, failure_policy, state in tx.db.run_each(
+            "child_edges", sorted(retried), subtrees.NO_LIMIT
+        ):
             if child in called:
                 continue
             if child in retried or flow.waits_for(State(state), failure_policy):

@@ -1,10 +1,10 @@
 """Decides what a retry does, without changing anything (rules 1.5, 9.9 and 10.6).
 
-Each kind of request chooses its jobs and describes them in `Reset`s. `build` then adds the failed calls, which are
-child jobs that a durable handler started and awaited, and checks the whole plan.
+Each kind of request chooses its jobs and describes them in `Reset`s. `build` then adds the failed
+calls, which are child jobs that a durable handler started and awaited, and checks the whole plan.
 
-A job has `graph_flags` only if it is a node of a graph (a DAG of steps). `allowed` lists the queue patterns that the
-request may access, or is None for all queues.
+A job has `graph_flags` only if it is a node of a graph (a DAG of steps). `allowed` lists the queue
+patterns that the request may access, or is None for all queues.
 """
 
 from __future__ import annotations
@@ -61,22 +61,29 @@ class Plan(NamedTuple):
         """The sorted names of the templates whose current revisions the retried runs become pinned to."""
         # A graph's entry is None if it has no template of its own to switch to.
         templates = (template for reset in self.resets for template in reset.templates.values())
-        return tuple(sorted({template.name for template in templates if template and template.spec.pins_runs}))
+        return tuple(
+            sorted(
+                {template.name for template in templates if template and template.spec.pins_runs}
+            )
+        )
 
 
 def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
     """Plan the retry of a finished job or step, or the restart of a durable job that is on hold.
 
-    A job is on hold, and so unfinished, while its handler's code does not fit its checkpoints (rule 10.11).
+    A job is on hold, and so unfinished, while its handler's code does not fit its checkpoints (rule
+    10.11).
     """
     job = tx.load(command.ref)
     if job is None:
         return rejections.job_not_found(command.ref)
     is_running = job.token is not None
     is_held_and_idle = job.on_hold and not is_running
-    # `if_state` is the finished state that the job must be in, or 0 for any. A held job never meets that condition.
+    # `if_state` is the finished state that the job must be in, or 0 for any. A held job never meets
+    # that condition.
     if is_held_and_idle and command.restart and not command.if_state:
-        # An unfinished job still has its unique keys and its run's slot, so the checks in `build` are not needed.
+        # An unfinished job still has its unique keys and its run's slot, so the checks in `build`
+        # are not needed.
         restart = _restart(tx, job, command.allowed)
         return restart if isinstance(restart, Rejection) else Plan([restart])
     if not job.terminal:
@@ -93,7 +100,9 @@ def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
     plan = build(tx, [reset], command.allowed)
     if isinstance(plan, Plan) and not plan.retried_count:
         # Retrying a graph's root means retrying its failed steps, and this graph has none.
-        return rejections.job_state(job, "flows in which a step failed; retry one of its steps instead")
+        return rejections.job_state(
+            job, "flows in which a step failed; retry one of its steps instead"
+        )
     return plan
 
 
@@ -114,30 +123,37 @@ def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
     if (rejection := queue_scope.check(nodes, command.allowed)) is not None:
         return rejection
     first = nodes[0]  # This is the root, unless retention has deleted the root.
-    # If a handler called the first node, the flow counts as that deleted caller's tree, even if the node is a graph.
+    # If a handler called the first node, the flow counts as that deleted caller's tree, even if the
+    # node is a graph.
     is_tree = not first.graph_flags or first.called
     if is_tree:
         if command.done is not None:
-            return done_steps.rejection_for(command.done.names[0], "the flow is not a graph; retry it instead")
+            return done_steps.rejection_for(
+                command.done.names[0], "the flow is not a graph; retry it instead"
+            )
         return _for_tree(tx, nodes, command)
     is_root_deleted = first.level > 1  # A root has level 1.
     if is_root_deleted:
         return rejections.graph_incomplete(first)
     if command.done is not None:
         return _for_done_steps(tx, nodes, command, command.done)
-    return build(tx, [StoredGraph(tx, command.flow, nodes).plan([first], command.allowed)], command.allowed)
+    return build(
+        tx, [StoredGraph(tx, command.flow, nodes).plan([first], command.allowed)], command.allowed
+    )
 
 
 def _for_tree(tx: Transaction, nodes: list[Job], command: RetryFlow) -> Plan | Rejection:
     """Plan the retry of the failed and cancelled jobs of a flow that is a tree, children first.
 
-    Its durable handlers may have called other jobs and graphs. A call is not retried if its caller caught the failure.
+    Its durable handlers may have called other jobs and graphs. A call is not retried if its caller
+    caught the failure.
     """
     failed = [job for job in reversed(nodes) if job.state in (State.FAILED, State.CANCELLED)]
     if not any(job.durable or job.graph_flags for job in nodes):
         return build(tx, [Reset(failed, is_plain_tree=True)], command.allowed)
     failed = failures.without_handled_calls(tx, failed, nodes)
-    # Leave out the jobs inside called graphs, because `StoredGraph.plan` chooses which of those to retry.
+    # Leave out the jobs inside called graphs, because `StoredGraph.plan` chooses which of those to
+    # retry.
     inside_graphs: set[int] = set()
     for job in nodes:
         if job.called and job.graph_flags and job.number not in inside_graphs:
@@ -151,10 +167,13 @@ def _for_tree(tx: Transaction, nodes: list[Job], command: RetryFlow) -> Plan | R
     return build(tx, resets, command.allowed)
 
 
-def _for_done_steps(tx: Transaction, nodes: list[Job], command: RetryFlow, done: DoneSteps) -> Plan | Rejection:
+def _for_done_steps(
+    tx: Transaction, nodes: list[Job], command: RetryFlow, done: DoneSteps
+) -> Plan | Rejection:
     """Plan a flow's retry that marks some steps as done.
 
-    Those steps are reset with the rest of the flow, and then completed before their graph can run them.
+    Those steps are reset with the rest of the flow, and then completed before their graph can run
+    them.
     """
     steps = done_steps.find(tx, nodes, done)
     if isinstance(steps, Rejection):
@@ -162,7 +181,9 @@ def _for_done_steps(tx: Transaction, nodes: list[Job], command: RetryFlow, done:
     if not steps.to_mark:
         return Plan(already_done=steps.already_done)
     root = nodes[0]
-    reset = StoredGraph(tx, command.flow, nodes).plan_with_done(root, steps.to_mark, command.allowed)
+    reset = StoredGraph(tx, command.flow, nodes).plan_with_done(
+        root, steps.to_mark, command.allowed
+    )
     plan = build(tx, [reset], command.allowed, list(steps.to_mark.values()))
     if isinstance(plan, Rejection):
         return plan
@@ -170,12 +191,15 @@ def _for_done_steps(tx: Transaction, nodes: list[Job], command: RetryFlow, done:
 
 
 def build(
-    tx: Transaction, resets: Sequence[Reset | Rejection], allowed: list[str] | None, done: Sequence[Job] = ()
+    tx: Transaction,
+    resets: Sequence[Reset | Rejection],
+    allowed: list[str] | None,
+    done: Sequence[Job] = (),
 ) -> Plan | Rejection:
     """Combine resets into a plan, and add the retries of the calls that made their jobs fail.
 
-    Return the first rejection instead if `resets` contains one, or if a job cannot get back its key or its slot.
-    `done` are the steps that are marked as done instead of running.
+    Return the first rejection instead if `resets` contains one, or if a job cannot get back its key
+    or its slot. `done` are the steps that are marked as done instead of running.
     """
     chosen = []
     for reset in resets:
@@ -198,11 +222,14 @@ def build(
 def _without_handled_calls(tx: Transaction, reset: Reset) -> Reset:
     """Remove from a graph's reset the called jobs whose failures were caught by the handlers that called them.
 
-    Those handlers have moved on, so the calls must not run again. A reset that involves no graph is returned unchanged.
+    Those handlers have moved on, so the calls must not run again. A reset that involves no graph is
+    returned unchanged.
     """
     if not reset.graphs:
         return reset
-    return reset._replace(jobs=failures.without_handled_calls(tx, jobs=reset.jobs, nodes=reset.jobs))
+    return reset._replace(
+        jobs=failures.without_handled_calls(tx, jobs=reset.jobs, nodes=reset.jobs)
+    )
 
 
 def _plan_calls(
@@ -218,17 +245,25 @@ def _plan_calls(
     while to_search:
         outer = to_search.pop()
         # A restarted job makes new calls, and a step that is marked as done makes none.
-        callers = [job for job in outer.jobs if job.number not in outer.restarted and job.number not in done]
-        called = [job for job in failures.failed_calls(tx, callers, allowed) if job.number not in planned]
+        callers = [
+            job
+            for job in outer.jobs
+            if job.number not in outer.restarted and job.number not in done
+        ]
+        called = [
+            job for job in failures.failed_calls(tx, callers, allowed) if job.number not in planned
+        ]
         planned.update(job.number for job in called)
         if ordinary_jobs := [job for job in called if not job.graph_flags]:
             call_resets.append(Reset(ordinary_jobs))
-        # `failed_calls` follows nested calls, but stops at a graph. Plan each graph, and search its steps later.
+        # `failed_calls` follows nested calls, but stops at a graph. Plan each graph, and search its
+        # steps later.
         for flow, roots in _graphs_by_flow(called).items():
             reset = StoredGraph(tx, flow).plan(roots, allowed)
             if isinstance(reset, Rejection):
                 if reset.reason == "SCOPE_MISSING":
-                    # A call outside the token's queues is skipped, and its caller sees the same failure again.
+                    # A call outside the token's queues is skipped, and its caller sees the same
+                    # failure again.
                     continue
                 return reset
             reset = _without_handled_calls(tx, reset)
@@ -250,20 +285,24 @@ def _graphs_by_flow(jobs: Sequence[Job]) -> dict[JobRef, list[Job]]:
 def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
     """Return a rejection for each job that cannot take back its singleton key or deduplication ID."""
     conflicts = receipts.key_conflicts(tx, jobs)
-    return conflicts | reservations.conflicts(tx, [job for job in jobs if job.number not in conflicts])
+    return conflicts | reservations.conflicts(
+        tx, [job for job in jobs if job.number not in conflicts]
+    )
 
 
 def later_steps(tx: Transaction, plan: Plan) -> tuple[str, ...]:
     """Return the names of the steps that durable handlers completed after the failure that is being retried (rule 10.6).
 
-    The user is warned about them. For example, a handler reserves stock, fails to charge, and releases the stock. The
-    retry charges again, but does not reserve again, because that step's result is saved.
+    The user is warned about them. For example, a handler reserves stock, fails to charge, and
+    releases the stock. The retry charges again, but does not reserve again, because that step's
+    result is saved.
     """
     if all(reset.is_plain_tree for reset in plan.chosen):
         return ()  # A plain tree has no durable handlers.
     done = {step.number for step in plan.done}
     jobs = [job for reset in plan.chosen for job in reset.jobs if job.number not in done]
-    # A restarted or deleted job loses its saved steps and repeats all of its work, so it needs no warning.
+    # A restarted or deleted job loses its saved steps and repeats all of its work, so it needs no
+    # warning.
     losing_saved_steps: set[int] = set()
     for reset in plan.chosen:
         losing_saved_steps.update(reset.restarted, (job.number for job in reset.removed))

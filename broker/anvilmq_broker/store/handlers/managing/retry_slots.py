@@ -1,9 +1,10 @@
 """Keeps a retry within the concurrency limits of the runs that it reopens (rule 9.14).
 
-A run is a graph that was started from a template. If the template has a limit, the run needs a slot, which is identified
-by the limit's digest. A retry reopens a finished run, which then queues for a slot again while its steps wait. However, a
-job or graph that a step's handler added or called would start immediately. A retry that repeats such work must therefore
-take the slot at once, or be refused.
+A run is a graph that was started from a template. If the template has a limit, the run needs a
+slot, which is identified by the limit's digest. A retry reopens a finished run, which then queues
+for a slot again while its steps wait. However, a job or graph that a step's handler added or called
+would start immediately. A retry that repeats such work must therefore take the slot at once, or be
+refused.
 """
 
 from __future__ import annotations
@@ -24,7 +25,13 @@ from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.store.handlers.common.ancestry import Ancestry
 from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.handlers.managing.graph_retries import ReopenedRun, Reset
-from anvilmq_broker.store.rows import definition_scopes, graph_rows, job_rows, run_limits, template_rows
+from anvilmq_broker.store.rows import (
+    definition_scopes,
+    graph_rows,
+    job_rows,
+    run_limits,
+    template_rows,
+)
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -51,16 +58,20 @@ class SlotPlan(NamedTuple):
     warnings: tuple[str, ...] = ()
 
 
-def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) -> SlotPlan | Rejection:
+def plan(
+    tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None
+) -> SlotPlan | Rejection:
     """Decide how a retry uses concurrency slots, or return a rejection if it needs a slot that is not free.
 
-    Reopened runs get the current limits of their templates. A run must take its slot at once if the retry includes a
-    job that one of its handlers added or called, because that job cannot wait.
+    Reopened runs get the current limits of their templates. A run must take its slot at once if the
+    retry includes a job that one of its handlers added or called, because that job cannot wait.
     """
     if all(reset.is_plain_tree for reset in resets):
         return SlotPlan()  # A plain tree contains no graphs, so it needs no slots.
     jobs = {job.number: job for reset in resets for job in reset.jobs}
-    reopened = {number: run for reset in resets for number, run in reset.reopened.items() if number in jobs}
+    reopened = {
+        number: run for reset in resets for number, run in reset.reopened.items() if number in jobs
+    }
     handler_jobs = [job for job in jobs.values() if _cannot_wait(job)]
     ancestry = Ancestry(tx, [*handler_jobs, *(jobs[number] for number in reopened)])
     enclosing_graphs = ancestry.owners
@@ -79,7 +90,8 @@ def plan(tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None) ->
             if number in retried_graphs:
                 needed.setdefault(number, job)
             else:
-                # Only a job inside the run is retried. The run itself is not reopened, so it takes no slot.
+                # Only a job inside the run is retried. The run itself is not reopened, so it takes
+                # no slot.
                 warnings[_describe_overlap(limit)] = None
     if (rejection := runs.check_room(needed, reopened)) is not None:
         return rejection
@@ -109,7 +121,8 @@ class _Runs:
         """Load the graphs with these job numbers, their stored limits, and whether each holds or awaits a slot."""
         self._tx = tx
         self._current = run_limits.CurrentLimits(tx.db)
-        # True for a graph that holds a slot, and False for one that is in line. Other graphs have no entry.
+        # True for a graph that holds a slot, and False for one that is in line. Other graphs have
+        # no entry.
         self._is_holding: dict[int, bool] = {}
         self.renewals: dict[int, Renewal] = {}  # `renew` adds the runs whose limits change.
         self.limits: dict[int, RunLimit] = {}
@@ -124,7 +137,10 @@ class _Runs:
             self._is_holding = {number: bool(held) for number, _, held in rows}
 
     def renew(
-        self, reopened: Mapping[int, ReopenedRun], jobs: Mapping[int, Job], allowed: list[str] | None
+        self,
+        reopened: Mapping[int, ReopenedRun],
+        jobs: Mapping[int, Job],
+        allowed: list[str] | None,
     ) -> Rejection | None:
         """Update `limits` and `renewals` with the current template limits, for reopened runs that need a slot again.
 
@@ -138,10 +154,13 @@ class _Runs:
                 by_template[run.template].append(number)
         for name, numbers in by_template.items():
             current = template_rows.find(db, name)
-            # The name may now belong to another team's template, whose slots this caller must not take.
+            # The name may now belong to another team's template, whose slots this caller must not
+            # take.
             if current is None or definition_scopes.check_template(db, name, allowed) is not None:
                 continue
-            rendered = run_limits.render(db, current.spec, numbers) if current.spec.concurrency else {}
+            rendered = (
+                run_limits.render(db, current.spec, numbers) if current.spec.concurrency else {}
+            )
             for number in numbers:
                 new = rendered.get(number)
                 if isinstance(new, Rejection):
@@ -150,7 +169,9 @@ class _Runs:
                 if new is not None:
                     self.limits[number] = new
                 if new != old:
-                    self.renewals[number] = Renewal(jobs[number].ref, old, new, reopened[number].members)
+                    self.renewals[number] = Renewal(
+                        jobs[number].ref, old, new, reopened[number].members
+                    )
         return None
 
     def check_nesting(
@@ -159,7 +180,9 @@ class _Runs:
         """Reject a retry in which a run would wait for the slot of a run around it."""
         for number in sorted(reopened.keys() & self.limits.keys()):
             limit = self.limits[number]
-            outer_limits = [self.limits[outer] for outer in ancestry.above(number) if outer in self.limits]
+            outer_limits = [
+                self.limits[outer] for outer in ancestry.above(number) if outer in self.limits
+            ]
             if slot_rules.digest(limit) in map(slot_rules.digest, outer_limits):
                 problem = f"{jobs[number].name!r} would need the same slot as a run that contains or calls it"
                 return rejections.limit_does_not_fit(limit.template, problem)
@@ -174,10 +197,13 @@ class _Runs:
         # `is_unopened` means that the graph has not let its steps start yet.
         if job.terminal or job.is_unopened:
             return limit
-        # The graph is running without a slot, so it started before its template had a limit. It may continue.
+        # The graph is running without a slot, so it started before its template had a limit. It may
+        # continue.
         return None
 
-    def check_room(self, needed: Mapping[int, Job], reopened: Mapping[int, ReopenedRun]) -> Rejection | None:
+    def check_room(
+        self, needed: Mapping[int, Job], reopened: Mapping[int, ReopenedRun]
+    ) -> Rejection | None:
         """Return a rejection unless every run in `needed` can take its slot at once.
 
         Args:
@@ -219,8 +245,13 @@ def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
         if number in renewals:
             step = replace(step, concurrency=renewals[number].new)
         # Items and nested steps get their headers from these definitions.
-        job = replace(node.job, headers=slot_rules.renew_headers(node.job.headers, header_changes.get(number, {})))
-        tx.db.run("set_graph_definition", number, *graph_rows.encode(replace(node, step=step, job=job)))
+        job = replace(
+            node.job,
+            headers=slot_rules.renew_headers(node.job.headers, header_changes.get(number, {})),
+        )
+        tx.db.run(
+            "set_graph_definition", number, *graph_rows.encode(replace(node, step=step, job=job))
+        )
     if not header_changes:
         return
     rows = []
@@ -242,7 +273,8 @@ def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str 
             continue
         for number in members:
             if old:
-                # Remove the old header, unless another run around this job has just moved to that slot and set it.
+                # Remove the old header, unless another run around this job has just moved to that
+                # slot and set it.
                 changes[number].setdefault(slot_rules.header_name(old), None)
             if new:
                 changes[number].update(slot_rules.header(new, run))
@@ -252,7 +284,8 @@ def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str 
 def with_owner_flag(job: Job, renewals: Mapping[int, Renewal]) -> Job:
     """Return the job with the OWNER flag if the retry gives its run a new limit, and otherwise unchanged.
 
-    The flag makes the run's steps wait until the run has a slot. A run that started without a limit may lack the flag.
+    The flag makes the run's steps wait until the run has a slot. A run that started without a limit
+    may lack the flag.
     """
     if job.number in renewals and renewals[job.number].new is not None:
         return replace(job, graph_flags=job.graph_flags | OWNER)

@@ -27,8 +27,8 @@ class Messages(NamedTuple):
 def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
     """Return the finish messages for a run that timed out waiting for a slot. `nodes` are the run's descendants.
 
-    If the run was being retried, the messages name its unfinished clean-up steps and its earlier failures. The retry
-    cleared the steps' errors, so these are read from their stored attempts.
+    If the run was being retried, the messages name its unfinished clean-up steps and its earlier
+    failures. The retry cleared the steps' errors, so these are read from their stored attempts.
     """
     if not any(node.starts or node.state is State.COMPLETED for node in nodes):
         # No step has ever run, so this is a new run and not a retry.
@@ -47,16 +47,22 @@ def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
     ancestry = Ancestry(tx, [*unfinished_cleanups[:_MAX_NAMES], *failed[:1]])
     parts = [slots.RETRY_TIMED_OUT]
     if unfinished_cleanups:
-        names = ", ".join(repr(ancestry.path(node.number)) for node in unfinished_cleanups[:_MAX_NAMES])
+        names = ", ".join(
+            repr(ancestry.path(node.number)) for node in unfinished_cleanups[:_MAX_NAMES]
+        )
         parts.append(f"clean-up is still owed: {names}{_and_more(unfinished_cleanups, _MAX_NAMES)}")
     if failed:
         first = failed[0].number
-        parts.append(f"step {ancestry.path(first)!r} had failed{_and_more(failed, 1)}: {errors[first]}")
+        parts.append(
+            f"step {ancestry.path(first)!r} had failed{_and_more(failed, 1)}: {errors[first]}"
+        )
     step_messages = {
         number: truncate_message(f"{slots.RETRY_TIMED_OUT}; the step had failed: {error}")
         for number, error in errors.items()
     }
-    return Messages(run="; ".join(parts), failed_steps=step_messages, other_steps=slots.RETRY_TIMED_OUT)
+    return Messages(
+        run="; ".join(parts), failed_steps=step_messages, other_steps=slots.RETRY_TIMED_OUT
+    )
 
 
 def _and_more(jobs: Sequence[Job], shown: int) -> str:
@@ -66,12 +72,15 @@ def _and_more(jobs: Sequence[Job], shown: int) -> str:
 def _last_errors(tx: Transaction, steps: Sequence[Job]) -> dict[int, str]:
     """Return the error of each step's last attempt, by job number.
 
-    Only attempts that ended without completing are stored, so a step whose last attempt completed has no entry.
+    Only attempts that ended without completing are stored, so a step whose last attempt completed
+    has no entry.
     """
     if not steps:
         return {}
     errors = {}
-    for number, *columns in tx.db.run_rows("get_attempts_by_start", [(step.number, step.starts) for step in steps]):
+    for number, *columns in tx.db.run_rows(
+        "get_attempts_by_start", [(step.number, step.starts) for step in steps]
+    ):
         errors[number] = _describe_attempt(job_rows.to_attempt(columns))
     return errors
 

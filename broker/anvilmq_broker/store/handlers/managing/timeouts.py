@@ -34,11 +34,13 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
 def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     """Apply expired timers: end attempts, expire jobs and graphs, and requeue `parked` jobs, whose delay is over.
 
-    An attempt ends if it never reached its worker (undelivered), if its worker reconnected without it (abandoned), if it
-    ran too long (timed out), or if its lease expired (stalled).
+    An attempt ends if it never reached its worker (undelivered), if its worker reconnected without
+    it (abandoned), if it ran too long (timed out), or if its lease expired (stalled).
     """
     leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
-    numbers = [lease.number for lease in leases] + [ref.number for ref in (*command.expired, *command.parked)]
+    numbers = [lease.number for lease in leases] + [
+        ref.number for ref in (*command.expired, *command.parked)
+    ]
     jobs = {job.number: job for job in tx.load_many(numbers)}
     # These attempts have timed out, but stay active for now so that their handlers can stop.
     stopping = _postpone_timeouts(tx, jobs, command.timed_out)
@@ -58,9 +60,15 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
             job = changes.find(lease)
             if job is None or job.token != lease.token or job.number in stopping:
                 continue
-            # An attempt that was already waiting for its handler to stop counts as timed out, whichever timer ends it.
-            changes.apply(execution.time_out(job, tx.context) if job.timed_out else end_attempt(job, tx.context))
-    # `expire_graph` loads and saves jobs itself, so graphs are expired after the buffered changes are written.
+            # An attempt that was already waiting for its handler to stop counts as timed out,
+            # whichever timer ends it.
+            changes.apply(
+                execution.time_out(job, tx.context)
+                if job.timed_out
+                else end_attempt(job, tx.context)
+            )
+    # `expire_graph` loads and saves jobs itself, so graphs are expired after the buffered changes
+    # are written.
     graphs = []
     for ref in command.expired:
         job = changes.find(ref)
@@ -72,17 +80,22 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
         job = changes.find(ref)
         if job is not None and (change := lifecycle.unpark(job, tx.context)) is not None:
             changes.apply(change)
-    effects: list[Effect] = [Overdue(job.token, HANDLER_STOP_MS) for job in stopping.values() if job.token]
+    effects: list[Effect] = [
+        Overdue(job.token, HANDLER_STOP_MS) for job in stopping.values() if job.token
+    ]
     effects += changes.write()
     for ref in graphs:
         effects += cancellations.expire_graph(tx, ref)
     return effects
 
 
-def _postpone_timeouts(tx: Transaction, jobs: Mapping[int, Job], timed_out: Sequence[LeaseRef]) -> dict[int, Job]:
+def _postpone_timeouts(
+    tx: Transaction, jobs: Mapping[int, Job], timed_out: Sequence[LeaseRef]
+) -> dict[int, Job]:
     """Mark timed-out attempts as stopping, without ending them, if their runs hold a slot. Return them by number.
 
-    Ending such an attempt could free the slot for another run while the handler is still running (rule 9.14).
+    Ending such an attempt could free the slot for another run while the handler is still running
+    (rule 9.14).
     """
     overdue = []
     for lease in timed_out:

@@ -25,7 +25,9 @@ def allowance(tx: Transaction, queue: Queue, requested: int) -> int:
 def record_starts(tx: Transaction, queue: Queue, starts: int) -> None:
     """Count started jobs against the queue's rate limits."""
     if starts and throttling.counts_starts(tx.controls(queue)):
-        after = tx.staged.controls[queue.id] = throttling.spend_tokens(tx.controls(queue), starts, tx.now_ms)
+        after = tx.staged.controls[queue.id] = throttling.spend_tokens(
+            tx.controls(queue), starts, tx.now_ms
+        )
         queue_rows.save_rate_state(tx.db, queue.id, after)
 
 
@@ -54,7 +56,9 @@ def wakeups(tx: Transaction) -> list[Queued]:
     """
     effects = []
     for key in tx.staged.counts:
-        queue = tx.find_queue(tx.queue_name(queue_of(key))) if counter_of(key) == State.ACTIVE else None
+        queue = (
+            tx.find_queue(tx.queue_name(queue_of(key))) if counter_of(key) == State.ACTIVE else None
+        )
         if queue and tx.controls(queue).settings.max_active:
             effects += _wakeup(tx, queue)
     return effects

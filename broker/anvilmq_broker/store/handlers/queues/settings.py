@@ -33,7 +33,9 @@ def update(tx: Transaction, command: UpdateQueue) -> Applied:
     current = _find_controls(tx, command.queue)
     if current is None and command.must_exist:
         return Applied(rejections.queue_not_found(command.queue), [])
-    return _upsert(tx, command.queue, controls.update(current or controls.DEFAULT, command, tx.now_ms))
+    return _upsert(
+        tx, command.queue, controls.update(current or controls.DEFAULT, command, tx.now_ms)
+    )
 
 
 def apply(tx: Transaction, command: ApplyQueue) -> Applied:
@@ -41,7 +43,9 @@ def apply(tx: Transaction, command: ApplyQueue) -> Applied:
     current = _find_controls(tx, command.queue) or controls.DEFAULT
     if ownership.is_stale(current.owner, command.owner):
         return Applied(QueueChanged(current, UpsertOutcome.STALE_GENERATION), [])
-    return _upsert(tx, command.queue, controls.apply(current, command, tx.now_ms), dry_run=command.dry_run)
+    return _upsert(
+        tx, command.queue, controls.apply(current, command, tx.now_ms), dry_run=command.dry_run
+    )
 
 
 def reset(tx: Transaction, command: ResetQueue) -> Applied:
@@ -69,7 +73,9 @@ def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
     queue = tx.find_queue(command.name)
     if queue is None or not ownership.is_owner(tx.controls(queue).owner, command.owner):
         return Applied(ReleasedDefinition(False), [])
-    return Applied(ReleasedDefinition(True), save(tx, queue, replace(tx.controls(queue), owner=None)))
+    return Applied(
+        ReleasedDefinition(True), save(tx, queue, replace(tx.controls(queue), owner=None))
+    )
 
 
 def forget(tx: Transaction, queue: Queue) -> list[Effect]:
@@ -82,18 +88,24 @@ def save(tx: Transaction, queue: Queue, after: QueueControls) -> list[Effect]:
     before = tx.controls(queue)
     if after == before:
         return []
-    after = replace(after, revision=before.revision + (_configuration(after) != _configuration(before)))
+    after = replace(
+        after, revision=before.revision + (_configuration(after) != _configuration(before))
+    )
     queue_rows.save(tx.db, queue.id, after)
     tx.staged.controls[queue.id] = after
     if after.settings != before.settings:
         tx.log.add_control(events.Kind.QUEUE_UPDATED, queue.name)
         _update_existing_jobs(tx, queue, before.settings, after.settings)
     if after.paused != before.paused:
-        tx.log.add_control(events.Kind.QUEUE_PAUSED if after.paused else events.Kind.QUEUE_RESUMED, queue.name)
+        tx.log.add_control(
+            events.Kind.QUEUE_PAUSED if after.paused else events.Kind.QUEUE_RESUMED, queue.name
+        )
     return [protocol.Queued(queue.name, 0)]
 
 
-def _update_existing_jobs(tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings) -> None:
+def _update_existing_jobs(
+    tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings
+) -> None:
     gate.apply_settings(tx, queue, before, after)
     if controls.retention_rules(after) != controls.retention_rules(before):
         keys = [count_key(queue.id, state) for state in sorted(TERMINAL)]
@@ -102,16 +114,26 @@ def _update_existing_jobs(tx: Transaction, queue: Queue, before: QueueSettings, 
 
 def _find_controls(tx: Transaction, name: str) -> QueueControls | None:
     queue = tx.find_queue(name)
-    return tx.controls(queue) if queue and is_visible(queue.id, tx.controls(queue), tx.jobs_in) else None
+    return (
+        tx.controls(queue)
+        if queue and is_visible(queue.id, tx.controls(queue), tx.jobs_in)
+        else None
+    )
 
 
-def _upsert(tx: Transaction, name: str, after: QueueControls | Rejection, *, dry_run: bool = False) -> Applied:
+def _upsert(
+    tx: Transaction, name: str, after: QueueControls | Rejection, *, dry_run: bool = False
+) -> Applied:
     if isinstance(after, Rejection):
         return Applied(after, [])
     if (before := _find_controls(tx, name)) is None:
         outcome = UpsertOutcome.CREATED
     else:
-        outcome = UpsertOutcome.UNCHANGED if _configuration(after) == _configuration(before) else UpsertOutcome.UPDATED
+        outcome = (
+            UpsertOutcome.UNCHANGED
+            if _configuration(after) == _configuration(before)
+            else UpsertOutcome.UPDATED
+        )
     if dry_run:
         return Applied(QueueChanged(after, outcome), [])
     queue = tx.get_or_create_queue(name)
@@ -121,4 +143,9 @@ def _upsert(tx: Transaction, name: str, after: QueueControls | Rejection, *, dry
 
 def _configuration(state: QueueControls) -> tuple[object, ...]:
     """Return the values that increment the queue's revision number when they change."""
-    return state.settings, state.paused_at_ms, state.declared_pause_at_ms, state.owner and state.owner.uid
+    return (
+        state.settings,
+        state.paused_at_ms,
+        state.declared_pause_at_ms,
+        state.owner and state.owner.uid,
+    )

@@ -35,7 +35,9 @@ _EXPIRED_DELAY_MS: Final = 1_000
 _DAMAGED_DELAY_MS: Final = 60_000
 
 
-def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot], *, separately: bool) -> list[protocol.Started]:
+def claim(
+    tx: Transaction, queue: Queue, slots: Sequence[Slot], *, separately: bool
+) -> list[protocol.Started]:
     """Start up to one job per slot, within the queue's limits.
 
     Slots remain unused if no more jobs are ready or the payload budget is spent.
@@ -48,13 +50,19 @@ def claim(tx: Transaction, queue: Queue, slots: Sequence[Slot], *, separately: b
         gate.refresh(tx)
     started = []
     if count and tx.ready_hint(queue) <= tx.now_ms:
-        started = _claim_separately(tx, queue, slots, count) if separately else _Scan(tx, queue, slots, count).run()
+        started = (
+            _claim_separately(tx, queue, slots, count)
+            if separately
+            else _Scan(tx, queue, slots, count).run()
+        )
     if is_throttled:
         limits.record_starts(tx, queue, len(started))
     return started
 
 
-def _claim_separately(tx: Transaction, queue: Queue, slots: Sequence[Slot], count: int) -> list[protocol.Started]:
+def _claim_separately(
+    tx: Transaction, queue: Queue, slots: Sequence[Slot], count: int
+) -> list[protocol.Started]:
     """Start one job at a time, and leave those that raise an error for the batch to fail (rule 8.5)."""
     started, free = list[protocol.Started](), list(slots)
     for _ in range(count):
@@ -62,7 +70,12 @@ def _claim_separately(tx: Transaction, queue: Queue, slots: Sequence[Slot], coun
         if isinstance(result := tx.contain(scan.run), Exception):
             if (job := scan.last_read) is None:
                 raise result
-            tx.damaged.append((job.number, Contained(damage.subject(job.created_ms, job.number, queue.name), result)))
+            tx.damaged.append(
+                (
+                    job.number,
+                    Contained(damage.subject(job.created_ms, job.number, queue.name), result),
+                )
+            )
             # The job may be too damaged to be failed, and must not block its queue even then.
             tx.db.run_each("postpone_jobs", [job.number], tx.now_ms + _DAMAGED_DELAY_MS)
             tx.set_next_ready_at(queue, UNKNOWN)
@@ -134,7 +147,10 @@ class _Scan:
 
     def _postpone_early(self, heads: list[DeliveryRow]) -> bool:
         """Requeue the jobs that a longer ordering delay has yet to move. Return whether there were any."""
-        if not (self._tx.staged.deferred.by_id and (early := gate.postpone_early_heads(self._tx, self._queue, heads))):
+        if not (
+            self._tx.staged.deferred.by_id
+            and (early := gate.postpone_early_heads(self._tx, self._queue, heads))
+        ):
             return False
         # Each postponed job uses up a slot, which bounds the work of this claim.
         self._wanted -= early
@@ -150,7 +166,9 @@ class _Scan:
             return heads + followers.find(tx, queue, heads, size - len(heads))
         if self._started and not (self._skips_suspects or tx.staged.deferred.by_id):
             # The jobs are spread over several priorities, so read the remaining ones together.
-            heads += ready_queue.load(tx.db, _independent_jobs(tx, queue, self._above, size)[len(heads) :])
+            heads += ready_queue.load(
+                tx.db, _independent_jobs(tx, queue, self._above, size)[len(heads) :]
+            )
             self._must_reread = len(heads) == size
         return heads
 
@@ -170,12 +188,20 @@ class _Scan:
 
     def _prefer_other_workers(self, heads: list[DeliveryRow]) -> None:
         """Swap slots so that a job avoids the worker that gave it up, which may be broken or out of date (rule 1.3)."""
-        if not (avoided := {index: head.given_up_by for index, head in enumerate(heads) if head.given_up_by}):
+        if not (
+            avoided := {
+                index: head.given_up_by for index, head in enumerate(heads) if head.given_up_by
+            }
+        ):
             return
         slots, unavoidable = list(self._free), set[str]()
         for index, worker_id in avoided.items():
             if slots[index].worker_id == worker_id and worker_id not in unavoidable:
-                others = (at for at, slot in enumerate(slots) if worker_id not in (slot.worker_id, avoided.get(at)))
+                others = (
+                    at
+                    for at, slot in enumerate(slots)
+                    if worker_id not in (slot.worker_id, avoided.get(at))
+                )
                 if (other := next(others, None)) is None:
                     unavoidable.add(worker_id)
                 else:
@@ -233,13 +259,17 @@ class _Scan:
 
 
 def _heads(tx: Transaction, queue: Queue, above: int, limit: int) -> list[DeliveryRow]:
-    return [DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, tx.now_ms, limit)]
+    return [
+        DeliveryRow(*row) for row in tx.db.run("claim_heads", queue.id, above, tx.now_ms, limit)
+    ]
 
 
 def _independent_jobs(tx: Transaction, queue: Queue, above: int, limit: int) -> list[int]:
     """List the next due jobs in claim order, up to the first one that can affect which jobs start after it."""
     numbers, concurrency = [], tx.controls(queue).settings.group_concurrency
-    for number, ready_at, is_independent in tx.db.run("first_queued_jobs", queue.id, above, concurrency, limit):
+    for number, ready_at, is_independent in tx.db.run(
+        "first_queued_jobs", queue.id, above, concurrency, limit
+    ):
         if ready_at <= tx.now_ms:
             if not is_independent:
                 break
@@ -268,7 +298,9 @@ def claim_for_caller(tx: Transaction, command: Claim) -> Applied:
         size = sum([len(one.delivery.data) + one.delivery.checkpoint_bytes for one in started])
         queue = tx.find_queue(name)
         if queue is not None and len(started) < command.max_jobs and size < MAX_CLAIMED_BYTES:
-            started += claim(tx, queue, [slot] * (command.max_jobs - len(started)), separately=tx.is_isolating)
+            started += claim(
+                tx, queue, [slot] * (command.max_jobs - len(started)), separately=tx.is_isolating
+            )
     return Applied(Claimed([item.delivery for item in started]), list(started))
 
 
@@ -278,19 +310,26 @@ def _held(tx: Transaction, command: Claim) -> list[Delivery]:
     held = _held_by(tx, worker_id, command.claim_id)
     if held or unscoped(worker_id) == worker_id:
         return held
-    # Fall back to the worker ID without its identity tag (see `client_ids`). Return only the jobs in the requested
-    # queues, which the gateway has authorized.
+    # Fall back to the worker ID without its identity tag (see `client_ids`). Return only the jobs
+    # in the requested queues, which the gateway has authorized.
     held = _held_by(tx, unscoped(worker_id), command.claim_id)
     return [delivery for delivery in held if delivery.queue in command.queues]
 
 
 def _held_by(tx: Transaction, worker_id: str, claim_id: str) -> list[Delivery]:
     rows = tx.db.run("held_by_claim", worker_id, claim_id)
-    held = [(token, tx.queue_name(queue_id), DeliveryRow(*columns)) for token, queue_id, *columns in rows]
+    held = [
+        (token, tx.queue_name(queue_id), DeliveryRow(*columns))
+        for token, queue_id, *columns in rows
+    ]
     nodes = _nodes_of(tx, [row for _, _, row in held])
     checkpoints = resumption.load(tx, [row for _, _, row in held])
-    deliveries = [row.to_delivery(token, queue, nodes.get(row.number)) for token, queue, row in held]
-    return [resumption.attach(delivery, checkpoints.get(delivery.number)) for delivery in deliveries]
+    deliveries = [
+        row.to_delivery(token, queue, nodes.get(row.number)) for token, queue, row in held
+    ]
+    return [
+        resumption.attach(delivery, checkpoints.get(delivery.number)) for delivery in deliveries
+    ]
 
 
 def _nodes_of(tx: Transaction, rows: list[DeliveryRow]) -> dict[int, Node]:
@@ -311,12 +350,21 @@ def _start_jobs(
     for row, slot in zip(heads, slots, strict=False):
         row.attempt += 1
         row.starts += 1
-        number, token, worker_id, timeout = row.number, new_token(), slot.worker_id, row.attempt_timeout_ms
+        number, token, worker_id, timeout = (
+            row.number,
+            new_token(),
+            slot.worker_id,
+            row.attempt_timeout_ms,
+        )
         by_claim_id.setdefault(slot.claim_id, {})[token] = f"{number} {worker_id}"
         delivery = row.to_delivery(token, queue.name, nodes.get(number) if nodes else None)
         if checkpoints:
-            delivery = resumption.attach(delivery, checkpoints.get(number), with_patches=slot.supports_patches)
-        started.append(protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at))
+            delivery = resumption.attach(
+                delivery, checkpoints.get(number), with_patches=slot.supports_patches
+            )
+        started.append(
+            protocol.Started(slot, delivery, now + timeout if timeout else 0, row.run_at)
+        )
         if not row.flags & schema.NO_BULK_COMPLETION and not row.scheduler:
             running[token] = Running(
                 number,
@@ -330,7 +378,9 @@ def _start_jobs(
                 row.key or "",
                 row.group_id or "",
             )
-        started_events.setdefault((row.name, row.state, worker_id), []).extend((number, row.created_ms, row.attempt))
+        started_events.setdefault((row.name, row.state, worker_id), []).extend(
+            (number, row.created_ms, row.attempt)
+        )
     for claim_id, leases in by_claim_id.items():
         tx.db.run_pairs("start_jobs", leases, now, claim_id or None, expect=len(leases))
     for (name, before, worker_id), jobs in started_events.items():

@@ -24,7 +24,8 @@ _COMPLETED: Final = int(State.COMPLETED)
 class Completions:
     """Collects completions that can be written together, ahead of the other settlements.
 
-    Only a job's first settlement is eligible, so the outcome is the same as processing them all in order.
+    Only a job's first settlement is eligible, so the outcome is the same as processing them all in
+    order.
     """
 
     def __init__(self, tx: Transaction) -> None:
@@ -44,8 +45,8 @@ class Completions:
         """Collect the settlements that can be completed in bulk, for `write` to store.
 
         Returns:
-            The new job state for each item, which is 0 if it was not collected, the indexes of the items that need the
-            general path, and the effects.
+            The new job state for each item, which is 0 if it was not collected, the indexes of the
+            items that need the general path, and the effects.
         """
         staged = self._tx.staged
         known = self._tx.cache.running
@@ -59,7 +60,8 @@ class Completions:
         for index, item in enumerate(command.items):
             number = item.number
             token = item.token
-            # Only eligible attempts are cached. One may have started in this transaction or in an earlier one.
+            # Only eligible attempts are cached. One may have started in this transaction or in an
+            # earlier one.
             running = started.get(token) or known.get(token)
             if number in seen or item.outcome != _COMPLETE or running is None or token in ended:
                 seen.add(number)
@@ -76,8 +78,9 @@ class Completions:
                 or created != item.created_ms
                 or (flags & schema.NODE and self._has_deferred_items)
             ):
-                # Either the token belongs to another job, or this is a node of a flow and an earlier settlement was left
-                # for the general path. That one may terminate this node or its parents, so they must stay in order.
+                # Either the token belongs to another job, or this is a node of a flow and an
+                # earlier settlement was left for the general path. That one may terminate this node
+                # or its parents, so they must stay in order.
                 rest.append(index)
                 self._has_deferred_items = True
                 continue
@@ -93,7 +96,11 @@ class Completions:
             if event_group is None:
                 event_group = event_groups[event_key] = (queue, [])
             _, jobs = event_group
-            jobs += (number, created, running.attempt)  # The event log takes a flat list with three values per job.
+            jobs += (
+                number,
+                created,
+                running.attempt,
+            )  # The event log takes a flat list with three values per job.
             done = by_name.get((queue.name, name))
             if done is None:
                 done = by_name[queue.name, name] = []
@@ -103,13 +110,17 @@ class Completions:
             if item.result:
                 self._results.append((number, item.result_content_type or None, item.result))
             if key := running.key:
-                # Completion frees a singleton key, and starts the retention period of any other idempotency key.
+                # Completion frees a singleton key, and starts the retention period of any other
+                # idempotency key.
                 receipt_rows = self._singletons if flags & schema.SINGLETON else self._retained
                 receipt_rows.append((queue.id, name, key, number))
         return (
             states,
             rest,
-            [protocol.Completed(queue_name, name, jobs) for (queue_name, name), jobs in by_name.items()],
+            [
+                protocol.Completed(queue_name, name, jobs)
+                for (queue_name, name), jobs in by_name.items()
+            ],
         )
 
     def write(self) -> list[Effect]:
@@ -137,7 +148,8 @@ class Completions:
 def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     """Tell the parents of completed flow jobs that they have fewer children to wait for, and return the effects.
 
-    This also lets retention delete the jobs' own children, and records the results of the runs whose roots completed.
+    This also lets retention delete the jobs' own children, and records the results of the runs
+    whose roots completed.
     """
     db = tx.db
     pins.unpin_children(tx, numbers)
@@ -153,8 +165,9 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
         possible_roots.pop(child, None)
         freed[parent] = freed.get(parent, 0) + 1
         last[parent] = max(last.get(parent, 0), order[child])
-    # `_count_down` updates most parents in one statement and removes them from `freed`. It leaves those that need more
-    # work, such as a delay that starts after their last child, for the loop below.
+    # `_count_down` updates most parents in one statement and removes them from `freed`. It leaves
+    # those that need more work, such as a delay that starts after their last child, for the loop
+    # below.
     effects = _count_down(tx, freed) + template_results.record(db, possible_roots, tx.now_ms)
     released = []
     waiting: dict[int, int] = {}
@@ -174,8 +187,8 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
 def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
     """Reduce the parents' counts of pending children with one statement.
 
-    `freed` maps each parent to its number of newly completed children. Updated parents are removed from it, and the
-    caller must handle the rest.
+    `freed` maps each parent to its number of newly completed children. Updated parents are removed
+    from it, and the caller must handle the rest.
     """
     effects: list[Effect] = []
     now = tx.now_ms
@@ -186,7 +199,14 @@ def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
         if state == State.WAITING:
             queue = tx.get_or_create_queue(tx.queue_name(queue_id))
             tx.log.add(
-                events.Kind.CHILDREN_DONE, queue.name, name, state, State.WAITING_CHILDREN, number, created_ms, attempt
+                events.Kind.CHILDREN_DONE,
+                queue.name,
+                name,
+                state,
+                State.WAITING_CHILDREN,
+                number,
+                created_ms,
+                attempt,
             )
             tx.count(queue_id, State.WAITING_CHILDREN, -1)
             tx.count(queue_id, State.WAITING, 1)

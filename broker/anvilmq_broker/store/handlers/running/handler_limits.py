@@ -17,7 +17,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Started]:
     """Update jobs that started in this batch, and return their updated effects in the same order."""
-    jobs = {job.number: job for job in tx.load_many([started.delivery.number for started, _ in starts])}
+    jobs = {
+        job.number: job for job in tx.load_many([started.delivery.number for started, _ in starts])
+    }
     rows, effects = [], []
     for started, limits in starts:
         job = jobs.get(started.delivery.number)
@@ -28,8 +30,21 @@ def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> l
                 timeout_ms = policy.attempt_timeout_ms
                 timeout_at = job.started_at_ms + timeout_ms if timeout_ms else 0
                 flags = job_rows.job_flags(replace(job, policy=policy))
-                rows.append((job.number, policy.max_attempts, policy.max_starts, timeout_ms, timeout_at or None, flags))
-                delivery = replace(started.delivery, max_attempts=policy.max_attempts, attempt_timeout_ms=timeout_ms)
+                rows.append(
+                    (
+                        job.number,
+                        policy.max_attempts,
+                        policy.max_starts,
+                        timeout_ms,
+                        timeout_at or None,
+                        flags,
+                    )
+                )
+                delivery = replace(
+                    started.delivery,
+                    max_attempts=policy.max_attempts,
+                    attempt_timeout_ms=timeout_ms,
+                )
                 started = replace(started, delivery=delivery, timeout_at_ms=timeout_at)
         effects.append(started)
     if rows:
@@ -37,7 +52,9 @@ def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> l
     return effects
 
 
-def apply_separately(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Effect]:
+def apply_separately(
+    tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]
+) -> list[Effect]:
     """Like `apply`, but a job that raises an error keeps its stored limits. The reports follow the other effects."""
     effects, reports = list[Effect](), list[Effect]()
     for started, limits in starts:

@@ -23,10 +23,16 @@ _MAX_NAMES: Final = 10
 
 def report(tx: Transaction, group: list[Report]) -> list[Applied]:
     """Record each report whose lease is still valid, or that needs no lease."""
-    jobs = {(job.number, job.created_ms): job for job in tx.load_many(sorted({one.lease.number for one in group}))}
+    jobs = {
+        (job.number, job.created_ms): job
+        for job in tx.load_many(sorted({one.lease.number for one in group}))
+    }
     logged = sorted({one.lease.number for one in group if one.lines or one.keep_lines is not None})
     last_lines: dict[int, int] = dict(tx.db.run_each("last_log_lines", logged)) if logged else {}
-    return [_report_one(tx, one, jobs.get((one.lease.number, one.lease.created_ms)), last_lines) for one in group]
+    return [
+        _report_one(tx, one, jobs.get((one.lease.number, one.lease.created_ms)), last_lines)
+        for one in group
+    ]
 
 
 def log_unread_input(tx: Transaction, numbers: list[int]) -> list[Effect]:
@@ -37,9 +43,15 @@ def log_unread_input(tx: Transaction, numbers: list[int]) -> list[Effect]:
         number: names
         for number, entries in stored.items()
         # A wait that lost a race has no turn, and has not read its signal.
-        if (names := checkpoints.unread([old for old in entries if old.kind in checkpoints.INBOX or old.details.turn]))
+        if (
+            names := checkpoints.unread(
+                [old for old in entries if old.kind in checkpoints.INBOX or old.details.turn]
+            )
+        )
     }
-    last_lines: dict[int, int] = dict(tx.db.run_each("last_log_lines", list(unread))) if unread else {}
+    last_lines: dict[int, int] = (
+        dict(tx.db.run_each("last_log_lines", list(unread))) if unread else {}
+    )
     effects: list[Effect] = []
     for job in tx.load_many(sorted(unread)):
         names = unread[job.number]
@@ -54,13 +66,17 @@ def warn_in_flow(tx: Transaction, step: Job, text: str) -> None:
     """Add a warning to the logs of a step and of its flow's root."""
     assert step.flow is not None
     jobs = tx.load_many([step.flow.number, step.number])
-    last_lines: dict[int, int] = dict(tx.db.run_each("last_log_lines", [job.number for job in jobs]))
+    last_lines: dict[int, int] = dict(
+        tx.db.run_each("last_log_lines", [job.number for job in jobs])
+    )
     for job in jobs:
         _append_lines(tx, job, [LogLine(tx.now_ms, "warning", text)], last_lines[job.number])
         _trim_log(tx, job, last_lines[job.number] + 1, None)
 
 
-def _report_one(tx: Transaction, command: Report, job: Job | None, last_lines: dict[int, int]) -> Applied:
+def _report_one(
+    tx: Transaction, command: Report, job: Job | None, last_lines: dict[int, int]
+) -> Applied:
     lease, effects = command.lease, list[Effect]()
     if job is None and not lease.token:
         return Applied(rejections.job_not_found(JobRef(lease.number, lease.created_ms)), [])
@@ -69,7 +85,9 @@ def _report_one(tx: Transaction, command: Report, job: Job | None, last_lines: d
     if command.progress_json is not None:
         tx.db.run("set_progress", job.number, command.progress_json)
         jobs = [job.number, job.created_ms, job.attempt]
-        event = events.Run(events.Kind.PROGRESS, job.queue, job.name, job.state, job.state, jobs, job.worker_id)
+        event = events.Run(
+            events.Kind.PROGRESS, job.queue, job.name, job.state, job.state, jobs, job.worker_id
+        )
         if len(command.progress_json) <= events.MAX_PROGRESS_CHARS:
             event.progress_json = command.progress_json
         tx.log.add_single(event)
@@ -87,15 +105,25 @@ def _report_one(tx: Transaction, command: Report, job: Job | None, last_lines: d
         _append_lines(tx, job, command.lines, last_lines[job.number])
     last = last_lines[job.number] = last_lines[job.number] + len(command.lines)
     _trim_log(tx, job, last, command.keep_lines)
-    return Applied(Reported(tx.db.scalar("count_log_lines", job.number)) if command.count_lines else Done(), effects)
+    return Applied(
+        Reported(tx.db.scalar("count_log_lines", job.number)) if command.count_lines else Done(),
+        effects,
+    )
 
 
 def _restart_cleanup_limits(tx: Transaction, step: Job) -> list[Effect]:
     """Give each graph above a step that is cleaning up its whole time limit again (rule 9.11)."""
     ancestors, level = set[int](), {step.number}
-    while level := {parent for parent, *_ in tx.db.run_each("ancestor_edges", sorted(level))} - ancestors:
+    while (
+        level := {parent for parent, *_ in tx.db.run_each("ancestor_edges", sorted(level))}
+        - ancestors
+    ):
         ancestors |= level
-    cleaning = [job for job in tx.load_many(sorted(ancestors)) if job.graph_flags & CLEANING and not job.terminal]
+    cleaning = [
+        job
+        for job in tx.load_many(sorted(ancestors))
+        if job.graph_flags & CLEANING and not job.terminal
+    ]
     effects: list[Effect] = []
     for job in cleaning:
         for node in graph_rows.definitions(tx.db, [job.number]).values():
@@ -115,13 +143,21 @@ def _trim_log(tx: Transaction, job: Job, last: int, keep_lines: int | None) -> N
         marker = retention.FIRST_LOG_LINES_KEPT + 1
         up_to = marker + last - retention.LOG_LINES_KEPT
         tx.db.run("trim_log", job.number, marker, up_to)
-        tx.db.run("replace_log_line", job.number, marker, f"[at least {up_to - marker + 1:,} lines were omitted]")
+        tx.db.run(
+            "replace_log_line",
+            job.number,
+            marker,
+            f"[at least {up_to - marker + 1:,} lines were omitted]",
+        )
 
 
 def _append_lines(tx: Transaction, job: Job, lines: list[LogLine], last: int) -> None:
     tx.db.run_rows(
         "insert_log_lines",
-        [(last + offset, line.at_ms, line.level, line.line) for offset, line in enumerate(lines, 1)],
+        [
+            (last + offset, line.at_ms, line.level, line.line)
+            for offset, line in enumerate(lines, 1)
+        ],
         job.number,
         job.attempt,
     )

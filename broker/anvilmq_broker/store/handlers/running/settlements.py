@@ -33,14 +33,21 @@ def settle(tx: Transaction, group: list[Settle]) -> list[Applied]:
     completions = Completions(tx)
     parts = [completions.take(command) for command in group]
     opened = completions.write()
-    items = [command.items[index] for command, (_, rest, _) in zip(group, parts, strict=True) for index in rest]
+    items = [
+        command.items[index]
+        for command, (_, rest, _) in zip(group, parts, strict=True)
+        for index in rest
+    ]
     if items:
         changes = ChangeBuffer(tx, tx.load_many([item.number for item in items]))
         suspending = [item for item in items if item.waits]
         suspensions = Suspensions(tx, suspending) if suspending else None
         earlier = _load_earlier_responses(tx, changes, items)
         settle_one = partial(_settle_one, tx, changes, suspensions, earlier, completions.durable)
-        applied = [_settle_rest(settle_one, command, *part) for command, part in zip(group, parts, strict=True)]
+        applied = [
+            _settle_rest(settle_one, command, *part)
+            for command, part in zip(group, parts, strict=True)
+        ]
         applied[-1].effects.extend(changes.write())
         if suspensions is not None:
             suspensions.write()
@@ -53,7 +60,9 @@ def settle(tx: Transaction, group: list[Settle]) -> list[Applied]:
     if opened:
         applied[0].effects.extend(opened)
     if any(command.retention for command in group):
-        applied[-1].effects.extend(_set_retention(tx, zip(group, [states for states, _, _ in parts], strict=True)))
+        applied[-1].effects.extend(
+            _set_retention(tx, zip(group, [states for states, _, _ in parts], strict=True))
+        )
     return applied
 
 
@@ -80,11 +89,21 @@ def _set_retention(tx: Transaction, results: Iterable[tuple[Settle, bytearray]])
         for item, state in zip(command.items, states, strict=True):
             if command.retention and (retention := command.retention.get(state)):
                 finished.setdefault((state, retention), []).append(item.number)
-    return [effect for key, numbers in finished.items() for effect in retention_counts.set_default(tx, numbers, *key)]
+    return [
+        effect
+        for key, numbers in finished.items()
+        for effect in retention_counts.set_default(tx, numbers, *key)
+    ]
 
 
-def _load_earlier_responses(tx: Transaction, changes: ChangeBuffer, items: list[Settlement]) -> _Responses:
-    stale = [(item.number, item.token) for item in items if (job := changes.find(item)) and job.token != item.token]
+def _load_earlier_responses(
+    tx: Transaction, changes: ChangeBuffer, items: list[Settlement]
+) -> _Responses:
+    stale = [
+        (item.number, item.token)
+        for item in items
+        if (job := changes.find(item)) and job.token != item.token
+    ]
     rows = tx.db.run_rows("settled_attempts", stale) if stale else []
     return {(number, token, outcome): state for number, token, outcome, state in rows}
 
@@ -116,36 +135,43 @@ def _settle_one(
 ) -> int | Rejection:
     """Apply one settlement, and return the job's new state or a rejection.
 
-    A settlement that repeats an earlier one gets the same response, from the job's row or from `earlier`. The numbers
-    of durable jobs that complete are appended to `completed`.
+    A settlement that repeats an earlier one gets the same response, from the job's row or from
+    `earlier`. The numbers of durable jobs that complete are appended to `completed`.
     """
     job = changes.find(item)
     if job is None:
         return rejections.lease_lost(item, None)
     if job.token == item.token:
         if job.timed_out or item.timed_out:
-            # The attempt timed out, so its outcome is ignored. The report only shows the handler stopped (rule 9.14).
+            # The attempt timed out, so its outcome is ignored. The report only shows the handler
+            # stopped (rule 9.14).
             timeout = execution.time_out(job, tx.context)
             changes.apply(timeout)
             return rejections.lease_lost(item, timeout.job)
         if execution.must_await(job, item):
             return rejections.children_pending(job)
         if suspensions is not None and item.waits and not job.cancel_requested:
-            # A durable handler is suspending the job until one of its waits ends, such as a sleep or a wait for a signal.
+            # A durable handler is suspending the job until one of its waits ends, such as a sleep
+            # or a wait for a signal.
             if isinstance(begun := suspensions.begin(job, item), Rejection):
                 return begun
             item = begun
         if item.hold and not job.cancel_requested:
-            # The handler's code does not fit the job's checkpoints, so the job tries again after a growing delay.
-            item = msgspec.structs.replace(item, delay_ms=holds.record(tx, [job], item.reason)[job.number])
+            # The handler's code does not fit the job's checkpoints, so the job tries again after a
+            # growing delay.
+            item = msgspec.structs.replace(
+                item, delay_ms=holds.record(tx, [job], item.reason)[job.number]
+            )
         change = execution.settle(job, item, tx.context)
         changes.apply(change)
         if item.discarded_failures and not job.cancel_requested:
-            # The next run must repeat these failed steps and calls, instead of replaying their saved failures.
+            # The next run must repeat these failed steps and calls, instead of replaying their
+            # saved failures.
             failures.discard(tx, change.job, item.discarded_failures)
         if job.durable and (item.discards_path or item.outcome == SettleOutcome.AWAIT_CHILDREN):
-            # The next run may take another path through the handler, so it need not reach the steps that this attempt
-            # saved. If the job only awaits children, that applies to all of its saved steps.
+            # The next run may take another path through the handler, so it need not reach the steps
+            # that this attempt saved. If the job only awaits children, that applies to all of its
+            # saved steps.
             since_ms = job.started_at_ms if item.discards_path else 0
             failures.discard_path(tx, job, since_ms)
         if job.durable and change.job.state == State.COMPLETED:

@@ -1,8 +1,8 @@
 """Keeps jobs that may have crashed a worker apart from each other (rule 1.14).
 
-When a worker dies, all of its jobs stall, and the broker cannot tell which one was responsible. If they always
-restarted together, they would all reach `max_stalled`. A worker therefore gets only one such suspect at a time, unless
-it declares the highest stall limit, as the runner of pods does.
+When a worker dies, all of its jobs stall, and the broker cannot tell which one was responsible. If
+they always restarted together, they would all reach `max_stalled`. A worker therefore gets only one
+such suspect at a time, unless it declares the highest stall limit, as the runner of pods does.
 """
 
 from __future__ import annotations
@@ -22,13 +22,18 @@ RECHECK_MS: Final = 100
 """How often to look for a worker while all of a queue's ready jobs are suspected of crashing workers."""
 
 
-def assign(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Sequence[Slot]) -> tuple[int, list[Slot]]:
+def assign(
+    tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Sequence[Slot]
+) -> tuple[int, list[Slot]]:
     """Match jobs to worker slots so that no worker runs two jobs that are suspected of causing crashes.
 
-    Return how many jobs from the start of `heads` can run, and the slots reordered to match those jobs.
+    Return how many jobs from the start of `heads` can run, and the slots reordered to match those
+    jobs.
     """
     stalled = {head.number for head in heads if head.stalled}
-    rows = tx.db.run_each("suspects_among", sorted(stalled | tx.cache.suspects | tx.started_suspects))
+    rows = tx.db.run_each(
+        "suspects_among", sorted(stalled | tx.cache.suspects | tx.started_suspects)
+    )
     workers: dict[int, str | None] = {number: worker_id for number, _, worker_id, _ in rows}
     stall_limits: dict[int, int] = {number: limit for number, _, _, limit in rows}
     tx.finished_suspects |= {number for number in tx.cache.suspects if workers.get(number) is None}
@@ -36,10 +41,14 @@ def assign(tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Seque
     for index, head in enumerate(heads):
         if head.number not in workers:
             continue
-        position = next((at for at in range(index, len(ordered)) if _accepts_suspect(ordered[at], busy)), None)
+        position = next(
+            (at for at in range(index, len(ordered)) if _accepts_suspect(ordered[at], busy)), None
+        )
         if position is None:
             return index, ordered
-        if tx.admit_last_start and _must_run_alone(head, stall_limits[head.number], ordered[position]):
+        if tx.admit_last_start and _must_run_alone(
+            head, stall_limits[head.number], ordered[position]
+        ):
             candidates = [slot for slot in ordered[position:] if _accepts_suspect(slot, busy)]
             if not tx.admit_last_start(queue.name, candidates):
                 return index, ordered
@@ -55,24 +64,33 @@ def _must_run_alone(head: DeliveryRow, own_limit: int, slot: Slot) -> bool:
     A single stall is no reason to empty a worker, because losing a node stalls all of its jobs.
     """
     worker_limit = slot.leases.max_stalled if slot.leases else None
-    return worker_limit != MAX_STALLED and head.stalled >= max(2, policies.stall_limit(own_limit, worker_limit))
+    return worker_limit != MAX_STALLED and head.stalled >= max(
+        2, policies.stall_limit(own_limit, worker_limit)
+    )
 
 
 def _accepts_suspect(slot: Slot, busy: set[str | None]) -> bool:
-    return slot.worker_id not in busy or (slot.leases is not None and slot.leases.max_stalled == MAX_STALLED)
+    return slot.worker_id not in busy or (
+        slot.leases is not None and slot.leases.max_stalled == MAX_STALLED
+    )
 
 
-def heads_without_suspects(tx: Transaction, queue: Queue, above: int, limit: int) -> list[DeliveryRow]:
+def heads_without_suspects(
+    tx: Transaction, queue: Queue, above: int, limit: int
+) -> list[DeliveryRow]:
     """Return the first due jobs that are not suspects, at the next priority after `above`.
 
-    Stalled jobs are requeued at the front, where each new job goes ahead of all the others. Once a scan has found only
-    suspects there, later scans can therefore stop at the position where it began.
+    Stalled jobs are requeued at the front, where each new job goes ahead of all the others. Once a
+    scan has found only suspects there, later scans can therefore stop at the position where it
+    began.
     """
     first = ready_queue.next_priority_head(tx.db, queue.id, above)
     if first is None:
         return []
     staged, key = tx.staged, (queue.id, first.priority)
-    rows = tx.db.run("unsuspected_front_jobs", *key, staged.suspects_from.get(key, schema.MAX_JOB_NUMBER), limit)
+    rows = tx.db.run(
+        "unsuspected_front_jobs", *key, staged.suspects_from.get(key, schema.MAX_JOB_NUMBER), limit
+    )
     if not rows:
         staged.suspects_from = {**staged.suspects_from, key: staged.next_front + 1}
     rows += tx.db.run("unsuspected_due_jobs", *key, tx.now_ms, limit - len(rows))

@@ -35,12 +35,16 @@ _RESTORE_PAGE = 500
 
 def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
     """Create or update a scheduler."""
-    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+    if (
+        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    ) is not None:
         return Applied(rejection, [])
     if (rejection := templates.check_target(tx, command.spec.flow, command.allowed)) is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
-    decision = definitions.upsert(stored.definition if stored else None, command, tx.rng.token, tx.now_ms)
+    decision = definitions.upsert(
+        stored.definition if stored else None, command, tx.rng.token, tx.now_ms
+    )
     if isinstance(decision, Rejection):
         return Applied(decision, [])
     effects: list[Effect] = []
@@ -59,14 +63,20 @@ def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
 
 def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
     """Delete a scheduler. Jobs that it created remain, but its history is no longer kept by count."""
-    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+    if (
+        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    ) is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         missing = DeletedScheduler(False)
-        return Applied(missing if command.allow_missing else rejections.scheduler_not_found(command.name), [])
+        return Applied(
+            missing if command.allow_missing else rejections.scheduler_not_found(command.name), []
+        )
     if (
-        rejection := ownership.check_delete("scheduler", command.name, stored.definition.owner, command.owner)
+        rejection := ownership.check_delete(
+            "scheduler", command.name, stored.definition.owner, command.owner
+        )
     ) is not None:
         return Applied(rejection, [])
     if command.owner is not None and not ownership.is_owner(stored.definition.owner, command.owner):
@@ -81,13 +91,17 @@ def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
 def remove(tx: Transaction, stored: scheduler_rows.Stored) -> Effect:
     """Delete a scheduler without any checks, and return the effect that stops its timer."""
     tx.db.run("delete_scheduler", stored.number)
-    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, stored.definition.name, queue=stored.definition.spec.queue)
+    tx.log.add_tick(
+        events.Kind.SCHEDULER_CHANGED, stored.definition.name, queue=stored.definition.spec.queue
+    )
     return protocol.Ticks(stored.definition.uid, None)
 
 
 def suspend(tx: Transaction, command: SuspendScheduler) -> Applied:
     """Suspend or resume a scheduler."""
-    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+    if (
+        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    ) is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
@@ -102,7 +116,9 @@ def suspend(tx: Transaction, command: SuspendScheduler) -> Applied:
 def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
     """Remove the owner of a scheduler, template or queue."""
     if (
-        rejection := definition_scopes.check_definition(tx.db, command.kind, command.name, command.allowed)
+        rejection := definition_scopes.check_definition(
+            tx.db, command.kind, command.name, command.allowed
+        )
     ) is not None:
         return Applied(rejection, [])
     if command.kind == DefinitionType.QUEUE:
@@ -132,8 +148,13 @@ def reanchor(tx: Transaction, command: ReanchorSchedulers) -> Applied:
 def skip_past_ticks(tx: Transaction) -> None:
     """Restart every schedule from now after a restore, so that no tick fires twice (rule 8.2)."""
     after = ""
-    while page := [scheduler_rows.to_stored(row) for row in tx.db.run("schedulers_after", after, _RESTORE_PAGE)]:
-        restarted = [scheduler_rows.Stored(stored.number, anchored(stored.definition, tx.now_ms)) for stored in page]
+    while page := [
+        scheduler_rows.to_stored(row) for row in tx.db.run("schedulers_after", after, _RESTORE_PAGE)
+    ]:
+        restarted = [
+            scheduler_rows.Stored(stored.number, anchored(stored.definition, tx.now_ms))
+            for stored in page
+        ]
         scheduler_rows.save_states(tx.db, restarted)
         after = page[-1].definition.uid
 

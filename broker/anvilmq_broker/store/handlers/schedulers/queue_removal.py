@@ -24,16 +24,26 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     """Run one batch of any bulk action. If requested, delete schedulers once the queue has passed its checks."""
     if not command.remove_schedulers or command.dry_run:
         return bulk_actions.run_batch(tx, command)
-    for stored in map(scheduler_rows.to_stored, tx.db.run("owned_scheduler_of_queue", command.filter.queue)):
+    for stored in map(
+        scheduler_rows.to_stored, tx.db.run("owned_scheduler_of_queue", command.filter.queue)
+    ):
         assert stored.definition.owner is not None
-        return Applied(rejections.owned_by_crd(stored.definition.name, stored.definition.owner, "delete"), [])
+        return Applied(
+            rejections.owned_by_crd(stored.definition.name, stored.definition.owner, "delete"), []
+        )
     rows = tx.db.run("schedulers_of_queue", command.filter.queue, MAX_SCHEDULERS + 1)
     outcome, effects = bulk_actions.run_batch(tx, command)
     if isinstance(outcome, Rejection) and outcome.reason == "QUEUE_NOT_FOUND" and rows:
         outcome = BulkResult()
-    if not isinstance(outcome, BulkResult) or (outcome.next is not None and not outcome.next.verified):
+    if not isinstance(outcome, BulkResult) or (
+        outcome.next is not None and not outcome.next.verified
+    ):
         return Applied(outcome, effects)
-    effects += [definitions.remove(tx, scheduler_rows.to_stored(row)) for row in rows[:MAX_SCHEDULERS]]
+    effects += [
+        definitions.remove(tx, scheduler_rows.to_stored(row)) for row in rows[:MAX_SCHEDULERS]
+    ]
     if len(rows) > MAX_SCHEDULERS and outcome.next is None:
-        outcome = replace(outcome, next=BulkCursor(0, schema.MAX_JOB_NUMBER, tx.now_ms, verified=True))
+        outcome = replace(
+            outcome, next=BulkCursor(0, schema.MAX_JOB_NUMBER, tx.now_ms, verified=True)
+        )
     return Applied(outcome, effects)

@@ -38,10 +38,12 @@ class Run(NamedTuple):
     """A rendered run.
 
     Attributes:
-        number: The number of the root job. It is chosen in advance, because a template can contain the run's ID.
+        number: The number of the root job. It is chosen in advance, because a template can contain
+            the run's ID.
         nodes: The jobs to create. A job target is a single node.
         replaces: The unfinished runs to cancel.
-        is_backfill: Whether the run is excluded from the scheduler's results and overlap checks (rule 6.11).
+        is_backfill: Whether the run is excluded from the scheduler's results and overlap checks
+            (rule 6.11).
     """
 
     scheduler: Stored
@@ -65,25 +67,38 @@ class RunStarter:
         """Return the nodes of the run whose root job will have this number."""
         spec = definition.spec
         if spec.flow is not None:
-            nodes = self._render_flow(definition.name, spec.flow, self._run_info(definition, tick, number))
+            nodes = self._render_flow(
+                definition.name, spec.flow, self._run_info(definition, tick, number)
+            )
         else:
-            nodes = [NewNode(spec.job)] if spec.job is not None else rejections.no_target(definition.name)
-        if not isinstance(nodes, Rejection) and self._tx.staged.deferred.conflicts_with(node.job for node in nodes):
+            nodes = (
+                [NewNode(spec.job)]
+                if spec.job is not None
+                else rejections.no_target(definition.name)
+            )
+        if not isinstance(nodes, Rejection) and self._tx.staged.deferred.conflicts_with(
+            node.job for node in nodes
+        ):
             return protocol.BLOCKED
         return nodes
 
     def start(self, runs: Sequence[Run]) -> dict[int, Outcome]:
         """Start runs in order, and return the outcomes by number. Replacements are omitted once no passes are left.
 
-        Replaced runs are cancelled first, because the new runs may need their keys or capacity. If a replacement is
-        rejected anyway, its predecessor must keep running, so the pass is undone and repeated with fewer runs.
+        Replaced runs are cancelled first, because the new runs may need their keys or capacity. If
+        a replacement is rejected anyway, its predecessor must keep running, so the pass is undone
+        and repeated with fewer runs.
         """
         outcomes: dict[int, Outcome] = {}
         size = len(runs)
         while self.passes_left and (part := runs[len(outcomes) : len(outcomes) + size]):
             self.passes_left -= 1
             run_pass = partial(self._run_pass, part, outcomes)
-            rejection = self._tx.undo_if_rejected(run_pass) if any(run.replaces for run in part) else run_pass()
+            rejection = (
+                self._tx.undo_if_rejected(run_pass)
+                if any(run.replaces for run in part)
+                else run_pass()
+            )
             if rejection is None:
                 size *= 2
             elif len(part) == 1:
@@ -97,7 +112,9 @@ class RunStarter:
     def _run_info(self, definition: Scheduler, tick: int, number: int) -> template.Run:
         return template.Run(ids.encode(self._tx.now_ms, number), tick, definition.spec.time_zone)
 
-    def _render_flow(self, scheduler: str, target: FlowTarget, run: template.Run) -> list[NewNode] | Rejection:
+    def _render_flow(
+        self, scheduler: str, target: FlowTarget, run: template.Run
+    ) -> list[NewNode] | Rejection:
         stored = self._inputs.find_template(target.template)
         if stored is None:
             return rejections.template_not_found(target.template)
@@ -111,7 +128,10 @@ class RunStarter:
         if target.history is not None:
             root = nodes[0].job
             nodes = [
-                replace(nodes[0], job=replace(root, policy=policies.by_count(root.policy, *target.history))),
+                replace(
+                    nodes[0],
+                    job=replace(root, policy=policies.by_count(root.policy, *target.history)),
+                ),
                 *nodes[1:],
             ]
         return flows.composer(self._tx, scope).prepare(nodes, zone=run.zone)
@@ -137,11 +157,15 @@ class RunStarter:
         """Buffer the job or flow of one rendered run, append to `effects`, and return the job or the flow's root."""
         tx = self._tx
         definition = run.scheduler.definition
-        # The run's job number was chosen in advance, so skip any earlier numbers that were left unused.
+        # The run's job number was chosen in advance, so skip any earlier numbers that were left
+        # unused.
         if unused := run.number - tx.staged.next_number:
             tx.skip_numbers(unused)
-        # A backfill has only its scheduler's name, so that it does not count as one of that scheduler's regular runs.
-        origin = Origin(NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick)
+        # A backfill has only its scheduler's name, so that it does not count as one of that
+        # scheduler's regular runs.
+        origin = Origin(
+            NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick
+        )
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)
         effects.append(protocol.FlowsAdded(1, len(run.nodes)))
@@ -149,7 +173,8 @@ class RunStarter:
         stored = self._inputs.find_template(target.template)
         run_info = self._run_info(definition, run.tick, run.number)
         parameters = template.target_parameters(target, run_info)
-        # The result is JSON text or a rejection, and a rejection would already have stopped the run from being rendered.
+        # The result is JSON text or a rejection, and a rejection would already have stopped the run
+        # from being rendered.
         assert isinstance(parameters, str), "the run was rendered from these parameters"
         root = flows.create(tx, writer, run.nodes, effects, origin, stored, parameters, run_info)
         return JobRef(root, tx.now_ms)
@@ -177,13 +202,23 @@ class RunStarter:
         successors = {ref.number: run for run in runs for ref in run.replaces}
         jobs = {job.number: job for job in tx.load_many(list(successors))}
         by_root = {_root(job): successors[number] for number, job in jobs.items()}
-        jobs |= {job.number: job for job in flows.nodes_of(tx, *{job.flow for job in jobs.values() if job.flow})}
+        jobs |= {
+            job.number: job
+            for job in flows.nodes_of(tx, *{job.flow for job in jobs.values() if job.flow})
+        }
         # If the root has been removed, check the oldest job instead.
-        for root, first in {_root(job): job for _, job in sorted(jobs.items(), reverse=True)}.items():
-            # A scheduler may have earlier runs in a queue that the token that last saved it cannot access.
-            if not queue_scope.allowed(first.queue, self._inputs.author_scope(by_root[root].scheduler.definition.name)):
+        for root, first in {
+            _root(job): job for _, job in sorted(jobs.items(), reverse=True)
+        }.items():
+            # A scheduler may have earlier runs in a queue that the token that last saved it cannot
+            # access.
+            if not queue_scope.allowed(
+                first.queue, self._inputs.author_scope(by_root[root].scheduler.definition.name)
+            ):
                 del by_root[root]
-        return [(job, by_root[_root(job)]) for _, job in sorted(jobs.items()) if _root(job) in by_root]
+        return [
+            (job, by_root[_root(job)]) for _, job in sorted(jobs.items()) if _root(job) in by_root
+        ]
 
 
 def _root(job: Job) -> JobRef:

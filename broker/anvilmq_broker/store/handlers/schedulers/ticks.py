@@ -58,7 +58,11 @@ def fire_due(tx: Transaction, group: list[FireDue]) -> list[Applied]:
 
 
 def _to_applied(effects: list[Effect]) -> Applied:
-    uids = [effect.uid for effect in effects if isinstance(effect, protocol.Ticks) and effect.awaits_render]
+    uids = [
+        effect.uid
+        for effect in effects
+        if isinstance(effect, protocol.Ticks) and effect.awaits_render
+    ]
     return Applied(AwaitingRender(uids) if uids else Done(), effects)
 
 
@@ -66,7 +70,9 @@ def _fire_all(tx: Transaction, command: FireDue) -> list[Effect]:
     if not isinstance(result := tx.contain(partial(_fire, tx, command)), Exception):
         return result
     if len(command.uids) != 1:
-        return [effect for uid in command.uids for effect in _fire_all(tx, replace(command, uids=[uid]))]
+        return [
+            effect for uid in command.uids for effect in _fire_all(tx, replace(command, uids=[uid]))
+        ]
     (uid,), skipped = command.uids, tx.contain(partial(_fire, tx, command, result))
     # The engine retries a stopped scheduler every hour.
     effects = [protocol.Ticks(uid, None, "problem")] if isinstance(skipped, Exception) else skipped
@@ -95,22 +101,29 @@ class _Progress:
 
     Attributes:
         ticks: The due ticks that have been neither fired nor skipped.
-        is_stranded: Whether the open runs are replaced even though the policy is Forbid (rules 6.6 and 6.13).
+        is_stranded: Whether the open runs are replaced even though the policy is Forbid (rules 6.6
+            and 6.13).
         is_cheap: Whether only one small job is due, which is exempt from MAX_WORK.
         owes_cleanup: Whether the runs to replace must end before the next one starts (rule 6.6).
         is_deferred: Whether the next tick waits for an open run to finish.
         waits_for: NOT_RENDERED or BLOCKED if the next tick must be retried later.
     """
 
-    def __init__(self, stored: Stored, plan: Plan, fired: set[Tick], open_runs: list[_OpenRun]) -> None:
+    def __init__(
+        self, stored: Stored, plan: Plan, fired: set[Tick], open_runs: list[_OpenRun]
+    ) -> None:
         self.stored = stored
         self.after = plan.after
         self.ticks = deque(tick for tick in plan.ticks if (stored.number, tick) not in fired)
         self.policy = stored.definition.spec.concurrency_policy
         self.latest_waits = stored.definition.spec.latest_waits
         self.open_runs = [run for run, *_ in open_runs]
-        self.owes_cleanup = self.policy == Concurrency.REPLACE and any(cleans_up for *_, cleans_up in open_runs)
-        self.is_stranded = self.latest_waits and not any(has_started for _, has_started, _ in open_runs)
+        self.owes_cleanup = self.policy == Concurrency.REPLACE and any(
+            cleans_up for *_, cleans_up in open_runs
+        )
+        self.is_stranded = self.latest_waits and not any(
+            has_started for _, has_started, _ in open_runs
+        )
         self.is_deferred = False
         self.waits_for: Rejection | None = None
         job = stored.definition.spec.job
@@ -119,7 +132,9 @@ class _Progress:
     @property
     def is_forbidden(self) -> bool:
         return (
-            self.policy in (Concurrency.FORBID, Concurrency.COALESCE) and bool(self.open_runs) and not self.is_stranded
+            self.policy in (Concurrency.FORBID, Concurrency.COALESCE)
+            and bool(self.open_runs)
+            and not self.is_stranded
         )
 
 
@@ -130,15 +145,26 @@ _Decision = tuple[_Progress, Run | Rejection | None]
 class _Firing:
     """Executes one FireDue command."""
 
-    def __init__(self, tx: Transaction, plans: list[tuple[Stored, Plan]], error: Exception | None) -> None:
+    def __init__(
+        self, tx: Transaction, plans: list[tuple[Stored, Plan]], error: Exception | None
+    ) -> None:
         self._tx = tx
         self._rejection = rejections.unexpected(error) if error else None
         due = [stored for stored, plan in plans if plan.ticks]
         self._starter = RunStarter(tx, [stored.definition for stored in due])
-        fired = _fired_before(tx, [(stored.number, tick) for stored, plan in plans for tick in plan.ticks])
+        fired = _fired_before(
+            tx, [(stored.number, tick) for stored, plan in plans for tick in plan.ticks]
+        )
         open_runs = _find_open_runs(tx, due)
-        self._schedulers = [_Progress(stored, plan, fired, open_runs.get(stored.number, [])) for stored, plan in plans]
-        if blocked := {progress.stored.number: progress for progress in self._schedulers if progress.is_forbidden}:
+        self._schedulers = [
+            _Progress(stored, plan, fired, open_runs.get(stored.number, []))
+            for stored, plan in plans
+        ]
+        if blocked := {
+            progress.stored.number: progress
+            for progress in self._schedulers
+            if progress.is_forbidden
+        }:
             for number in _find_stranded(tx, list(blocked)):
                 blocked[number].is_stranded = True
         self._tick_rows: list[Row] = []
@@ -169,19 +195,30 @@ class _Firing:
                 if progress.is_forbidden and progress.latest_waits and is_latest:
                     progress.is_deferred = True
                     break
-                if progress.is_forbidden or ((progress.latest_waits or progress.owes_cleanup) and not is_latest):
+                if progress.is_forbidden or (
+                    (progress.latest_waits or progress.owes_cleanup) and not is_latest
+                ):
                     yield progress, None
                     continue
                 is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
-                if progress.is_deferred or progress.waits_for or is_over_budget or not self._starter.passes_left:
+                if (
+                    progress.is_deferred
+                    or progress.waits_for
+                    or is_over_budget
+                    or not self._starter.passes_left
+                ):
                     break
-                nodes = self._rejection or self._starter.render(self._with_expiry(definition, tick), tick, number)
+                nodes = self._rejection or self._starter.render(
+                    self._with_expiry(definition, tick), tick, number
+                )
                 if nodes is protocol.NOT_RENDERED or nodes is protocol.BLOCKED:
                     progress.waits_for, self._work = nodes, MAX_WORK
                 elif isinstance(nodes, Rejection):
                     self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
                     yield progress, nodes
-                elif progress.owes_cleanup and self._starter.stop(progress.stored, progress.open_runs):
+                elif progress.owes_cleanup and self._starter.stop(
+                    progress.stored, progress.open_runs
+                ):
                     progress.is_deferred = True
                 else:
                     self._work += sum(1 + len(node.job.data) // _BYTES_PER_JOB for node in nodes)
@@ -209,15 +246,26 @@ class _Firing:
             cleans_up = any(node.step and node.step.cleanup for node in nodes)
             progress.owes_cleanup = cleans_up and progress.policy == Concurrency.REPLACE
         self._added += nodes
-        self._late_ms.append(self._tx.now_ms - (_due_ms(before) if tick == before.next_tick_ms else tick))
+        self._late_ms.append(
+            self._tx.now_ms - (_due_ms(before) if tick == before.next_tick_ms else tick)
+        )
         self._tick_rows.append((progress.stored.number, tick, run.number))
         self._tx.log.add_tick(
-            events.Kind.SCHEDULER_TICKED, before.name, tick, root.queue, root.name, (run.number, run.created_ms)
+            events.Kind.SCHEDULER_TICKED,
+            before.name,
+            tick,
+            root.queue,
+            root.name,
+            (run.number, run.created_ms),
         )
 
     def _record_skip(self, progress: _Progress, error: Rejection | None) -> None:
         tick, after = progress.ticks.popleft(), progress.after
-        progress.after = scheduler.skipped(after, error.reason, error.message) if error else scheduler.skipped(after)
+        progress.after = (
+            scheduler.skipped(after, error.reason, error.message)
+            if error
+            else scheduler.skipped(after)
+        )
         self._tick_rows.append((progress.stored.number, tick, None))
         self._tx.log.add_tick(events.Kind.SCHEDULER_SKIPPED, after.name, tick, after.spec.queue)
 
@@ -226,7 +274,11 @@ class _Firing:
         skipped = missed = 0
         for progress in self._schedulers:
             before = progress.stored.definition
-            after = replace(progress.after, next_tick_ms=progress.ticks[0]) if progress.ticks else progress.after
+            after = (
+                replace(progress.after, next_tick_ms=progress.ticks[0])
+                if progress.ticks
+                else progress.after
+            )
             if after != before:
                 changed.append(Stored(progress.stored.number, after))
             skipped += after.skipped_count - before.skipped_count
@@ -251,7 +303,9 @@ class _Firing:
 
 def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     """Start a run immediately, regardless of the schedule."""
-    if (rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)) is not None:
+    if (
+        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    ) is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
@@ -266,7 +320,9 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     nodes = starter.render(stored.definition, tick, tx.staged.next_number)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
-    (run,) = starter.start([Run(stored, tick, tx.staged.next_number, nodes, is_backfill=is_backfill)]).values()
+    (run,) = starter.start(
+        [Run(stored, tick, tx.staged.next_number, nodes, is_backfill=is_backfill)]
+    ).values()
     if isinstance(run, Rejection):
         return Applied(run, [])
     if command.run_key:
@@ -288,23 +344,37 @@ def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenR
     """Find the unfinished jobs that each scheduler's concurrency policy applies to."""
     specs = {stored.number: stored.definition.spec for stored in due}
     numbers = [
-        number for number, spec in specs.items() if spec.concurrency_policy != Concurrency.ALLOW or spec.latest_waits
+        number
+        for number, spec in specs.items()
+        if spec.concurrency_policy != Concurrency.ALLOW or spec.latest_waits
     ]
     runs: dict[int, list[_OpenRun]] = {}
     for number, run, created_ms, starts, cleans_up in (
         sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ()
     ):
-        if not starts or specs[number].concurrency_policy in (Concurrency.FORBID, Concurrency.REPLACE):
-            runs.setdefault(number, []).append((JobRef(run, created_ms), bool(starts), bool(cleans_up)))
+        if not starts or specs[number].concurrency_policy in (
+            Concurrency.FORBID,
+            Concurrency.REPLACE,
+        ):
+            runs.setdefault(number, []).append(
+                (JobRef(run, created_ms), bool(starts), bool(cleans_up))
+            )
     return runs
 
 
 def _find_stranded(tx: Transaction, numbers: list[int]) -> set[int]:
     """Find the schedulers that are blocked only by unstarted jobs in queues that they no longer use (rule 6.6)."""
     stranded, progressing = set[int](), set[int]()
-    for number, current_queues, queue_id, starts, merged in tx.db.run_rows("open_run_queues", _as_rows(numbers)):
+    for number, current_queues, queue_id, starts, merged in tx.db.run_rows(
+        "open_run_queues", _as_rows(numbers)
+    ):
         # A child that was merged into the flow can use a queue that the template never had.
-        if starts or merged or not current_queues or tx.queue_name(queue_id) in current_queues.split():
+        if (
+            starts
+            or merged
+            or not current_queues
+            or tx.queue_name(queue_id) in current_queues.split()
+        ):
             progressing.add(number)
         else:
             stranded.add(number)
