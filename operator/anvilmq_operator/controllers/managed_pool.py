@@ -365,7 +365,7 @@ class ManagedPools:
         if not has_kube_access:
             for item in removed:
                 if item["queues"][0] in kept_queues:
-                    await self._removed_handlers.cancel_step_jobs(namespace, item)
+                    await self._removed_handlers.fail_runs_of_step(namespace, item)
         return placeholders
 
     async def _placeholders(

@@ -69,7 +69,7 @@ class RemovedHandlers:
             return False
         return not may_start_more_runs  # Any later run would need another clean-up.
 
-    async def cancel_step_jobs(self, namespace: str, handler: Mapping[str, Any]) -> None:
+    async def fail_runs_of_step(self, namespace: str, handler: Mapping[str, Any]) -> None:
         """Cancel the jobs of one step that was removed from a template. Raises KubeError."""
         (queue,) = handler["queues"]
         if queue in self._registry.pooled_queues(namespace):

@@ -41,7 +41,7 @@ def is_current(attempt: AttemptId, job: types_pb2.Job) -> bool:
     )
 
 
-def ending(job: Live) -> Live | None:
+def finished_condition(job: Live) -> Live | None:
     """Return the Complete or Failed condition once all of the Job's pods have terminated."""
     status = job.get("status") or {}
     # Before version 1.31, Kubernetes added these conditions while pods were still terminating.
@@ -55,12 +55,14 @@ def ending(job: Live) -> Live | None:
 
 def is_complete(job: Live) -> bool:
     """Return whether Kubernetes has marked the Job as having succeeded."""
-    return (ending(job) or {}).get("type") == "Complete"
+    return (finished_condition(job) or {}).get("type") == "Complete"
 
 
 def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the Job and its pods are starting or running, so that there is nothing to decide yet."""
-    is_ending = pods.is_deleting(job) or ending(job) is not None or exceeded_deadline(job)
+    is_ending = (
+        pods.is_deleting(job) or finished_condition(job) is not None or exceeded_deadline(job)
+    )
     # A runner adds one of these annotations when it stops the Job's pods.
     is_halted = bool(_annotation(job, VERDICT) or _annotation(job, DISRUPTION))
     if is_ending or is_halted:
@@ -221,7 +223,7 @@ def is_failure_due(job: Live, job_pods: Sequence[Live]) -> bool:
     """
     if recorded_failure(job) is None:
         return False
-    if ending(job) is not None:
+    if finished_condition(job) is not None:
         return True
     if len(job_pods) != 1:
         return True  # The failed pod is gone, or another has been started.
@@ -246,7 +248,7 @@ def disruption(job: Live, job_pods: Sequence[Live]) -> str:
         return recorded
     if not job_pods:
         # A failed Job would normally keep its pod, so something else has deleted it.
-        is_job_failed = (ending(job) or {}).get("type") == "Failed"
+        is_job_failed = (finished_condition(job) or {}).get("type") == "Failed"
         return "the pod was deleted" if is_job_failed else ""
     pod = job_pods[-1]
     metadata = pod["metadata"]

@@ -131,7 +131,7 @@ class Cleaner:
             if render.STORE_ID not in metadata["labels"] and (labels := await self.store_labels()):
                 await self._cluster.patch_job(name, labels)
         elif job := await self._read_if_needs_cleanup(metadata):
-            is_active_in_kubernetes = attempts.ending(job) is None
+            is_active_in_kubernetes = attempts.finished_condition(job) is None
             if is_active_in_kubernetes:
                 await self._stop(job)
             else:
@@ -202,7 +202,7 @@ class Cleaner:
             job = await self._read_if_needs_cleanup(metadata)
             if job is None:
                 continue
-            is_active_in_kubernetes = attempts.ending(job) is None
+            is_active_in_kubernetes = attempts.finished_condition(job) is None
             if is_active_in_kubernetes:
                 has_stopped_any |= await self._stop(job, is_replaced=is_replaced)
         if has_stopped_any:

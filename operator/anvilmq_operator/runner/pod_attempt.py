@@ -351,7 +351,7 @@ class PodAttempt:
             replaces_own_pods = "podFailurePolicy" in live["spec"]
             if not disruption and not replaces_own_pods:
                 disruption = attempts.disruption(live, job_pods)
-                if disruption and attempts.ending(live) is None:
+                if disruption and attempts.finished_condition(live) is None:
                     # The Job has not finished, so it could start another pod, for example when it
                     # is resumed after a suspension. Prevent that, because a new Job replaces it.
                     await self._stopping.halt(name, {render.DISRUPTION: disruption})
@@ -366,7 +366,7 @@ class PodAttempt:
                 await self._wait_for_disrupted(view, job_pods, disruption)
             elif attempts.is_complete(live):
                 return await self._succeed(live, job_pods, job_pods)
-            elif attempts.ending(live) is not None or attempts.is_failure_due(live, job_pods):
+            elif attempts.finished_condition(live) is not None or attempts.is_failure_due(live, job_pods):
                 raise await self._failure(live, job_pods)
             elif self._start_reports.is_waiting(job_pods):
                 await self._start_reports.report(live, job_pods, view, is_overdue=is_start_overdue)
@@ -383,7 +383,11 @@ class PodAttempt:
         return it. If its newest pod has failed, the returned Job has an annotation that says so,
         even before that is saved.
         """
-        if live is not None and attempts.ending(live) is not None and all(map(pod_status.is_finished, job_pods)):
+        if (
+            live is not None
+            and attempts.finished_condition(live) is not None
+            and all(map(pod_status.is_finished, job_pods))
+        ):
             self._unstopped_job = None  # No pod is left to wait for.
         if live is not None and (verdict := attempts.recorded_verdict(live)) is not None:
             raise verdict
