@@ -81,4 +81,8 @@ def expose_plugin() -> None:
 def environment() -> dict[str, str]:
     """Return the environment for subprocesses, in which kubectl and Helm see only the test cluster."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("HELM_KUBE")}
-    return inherited | {"KUBECONFIG": str(KUBECONFIG), "PATH": f"{PROGRAMS / 'bin'}{os.pathsep}{os.environ['PATH']}"}
+    return inherited | {
+        "KUBECONFIG": str(KUBECONFIG),
+        "PATH": f"{PROGRAMS / 'bin'}{os.pathsep}{os.environ['PATH']}",
+        "GOGC": "400",  # With fewer garbage collections, kubectl needs a quarter less CPU time.
+    }

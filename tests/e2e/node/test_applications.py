@@ -35,6 +35,7 @@ def run_nest_application(directory, connection):
     assert run("node", "out/check.mjs", cwd=directory, CONNECTION=json.dumps(connection)) == "passed\n"
 
 
+@pytest.mark.thorough
 def test_nest_application_runs_on_bullmq(redis_port):
     with tempfile.TemporaryDirectory(dir=CLIENT / "build") as directory:
         run_nest_application(Path(directory), {"host": "127.0.0.1", "port": redis_port})
@@ -68,6 +69,7 @@ def test_es_module_bundle_keeps_its_leases(project, tmp_path, broker_url):
 
 
 @pytest.mark.timeout(applications.TIMEOUT)
+@pytest.mark.thorough
 def test_migrated_application_survives_a_clean_install(tmp_path, broker_url):
     # This release of bullmq-otel depends on BullMQ 5 itself, so only an override replaces its copy.
     project = applications.migrate(tmp_path, "esbuild", "bullmq-otel@1")
