@@ -340,9 +340,8 @@ class Handle(Generic[R]):
         # Send this only once. A repeat would be rejected if the first request had restarted the
         # job.
         response = await Admin(client.transport()).retry_job(request)
-        if (
-            response.later_steps
-        ):  # These steps ran after the failure, and the retry does not undo them.
+        # These steps ran after the failure, and the retry does not undo them.
+        if response.later_steps:
             _log.warning(
                 "retry_after_later_steps: job %s: %s",
                 self.id,

@@ -191,9 +191,8 @@ class Env:
             )
         self._start = start
         self.app = Anvil() if app is None else app
-        self._worker_app = (
-            self.app
-        )  # With manifests, this becomes a copy in which stubs replace some handlers.
+        # With manifests, this becomes a copy in which stubs replace some handlers.
+        self._worker_app = self.app
         self._manifests = StubbedManifests(manifests) if manifests else None
         self._should_run_stubs = work
         self._stub_worker: Worker | None = None
@@ -271,14 +270,12 @@ class Env:
         # Reset the count of attempts, or the shutdown could report earlier ones as an endless loop.
         self._runs.clear()
         if self._manifests is not None:
-            await (
-                self._run_ready_callbacks()
-            )  # Let due steps start, so that a missing stub is noticed.
+            # Let due steps start, so that a missing stub is noticed.
+            await self._run_ready_callbacks()
         self._gate_opener.cancel()
         await asyncio.wait([self._gate_opener])
-        await asyncio.gather(
-            *self._crash_tasks
-        )  # Let any crash from `crash_worker` finish restarting the worker.
+        # Let any crash from `crash_worker` finish restarting the worker.
+        await asyncio.gather(*self._crash_tasks)
         try:
             await self._run_advancing_clock(self._shut_down())
         finally:

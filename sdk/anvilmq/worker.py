@@ -245,9 +245,8 @@ class Worker:
         self._check_queues(served)
         for job in self._app.registry:
             if job.queue in served:
-                _ = (
-                    job.payload_type
-                )  # Report unresolvable annotations now instead of on every attempt.
+                # Report unresolvable annotations now instead of on every attempt.
+                _ = job.payload_type
         return [
             Slots(number, pool.queues, pool.concurrency, self._prefetch, detached=pool.detached)
             for number, pool in enumerate(self.pools, start=1)

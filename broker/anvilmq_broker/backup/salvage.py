@@ -170,9 +170,8 @@ def _copy_tables(
     try:
         run("ATTACH ? AS damaged", (f"{source.absolute().as_uri()}?mode=ro",))
     except StoreError as error:
-        source.open(
-            "rb"
-        ).close()  # SQLite reports a denied file and a damaged schema in the same words.
+        # SQLite reports a denied file and a damaged schema in the same words.
+        source.open("rb").close()
         raise Corrupt("its schema is unreadable") from error
     ((version,),) = run("PRAGMA damaged.user_version")
     migrations.check_version(version, steps[-1].version)

@@ -36,9 +36,8 @@ class Broadcasts:
         self._clock = clock
         self._log: deque[_Entry] = deque()
         self._bytes = 0
-        self._last = (
-            clock.wall_ms() * 1_000 + 1
-        )  # Cursors from before a restart precede the new log.
+        # Cursors from before a restart precede the new log.
+        self._last = clock.wall_ms() * 1_000 + 1
         self.waiting: dict[str, dict[tuple[str, int, int], tuple[Peer, int, ReadBroadcasts]]] = {}
         self._deadlines: Timers[tuple[str, int, int]] = Timers()
 

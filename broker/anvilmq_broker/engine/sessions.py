@@ -235,9 +235,8 @@ class Sessions:
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())
         if lease is None:
             return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.LEASE_LOST)
-        if (
-            lease.is_stopping
-        ):  # The attempt has timed out, and keeps its lease only until its handler stops.
+        # The attempt has timed out, and keeps its lease only until its handler stops.
+        if lease.is_stopping:
             return Interrupt(ref.number, ref.created_ms, ref.token, InterruptCause.ATTEMPT_TIMEOUT)
         if lease.cancel is None:
             return None

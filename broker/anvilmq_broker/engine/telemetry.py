@@ -251,9 +251,8 @@ class Telemetry:
             group = (delivery.queue, since_ms, delayed)
             waits[group] = waits.get(group, 0) + 1
         for queue, name in names:
-            self._name_metrics.labels(
-                self._queues(queue), name
-            )  # This creates the name's failure counters.
+            # This creates the name's failure counters.
+            self._name_metrics.labels(self._queues(queue), name)
         for (queue, since_ms, delayed), count in waits.items():
             labels = self._labels_of(queue)
             waited = max(0.0, (now_ms - since_ms) / 1000)

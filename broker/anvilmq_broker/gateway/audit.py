@@ -114,9 +114,8 @@ class Audit:
         if user := user_of(metadata):
             fields["unverified_user"] = user
         results = _response_fields(result) if isinstance(result, Message) else {"count": 0}
-        is_bulk = hasattr(
-            request, "page_token"
-        )  # Among the audited calls, only bulk actions are paged.
+        # Among the audited calls, only bulk actions are paged.
+        is_bulk = hasattr(request, "page_token")
         log.info("audit", **fields, **(results | _flow_fields(flows, is_bulk=is_bulk)))
 
     def flush(self) -> None:

@@ -99,9 +99,8 @@ def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
         name, attempt, flags, pending, key, stalled, scheduler, group_id,
     ) = row  # fmt: skip
     if stalled:
-        cache.suspects.add(
-            number
-        )  # A job that has stalled before is suspected of crashing its workers.
+        # A job that has stalled before is suspected of crashing its workers.
+        cache.suspects.add(number)
     queue = cache.queues[cache.queue_names[queue_id]]
     worker_id = worker_id or ""
     started_at = started_at or 0

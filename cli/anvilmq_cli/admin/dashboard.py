@@ -148,9 +148,8 @@ async def dashboard(
         api=api,
         log_url=log_url,
     ) as url:
-        with contextlib.suppress(
-            NotImplementedError
-        ):  # On Windows, Ctrl-C cancels this task instead.
+        # On Windows, Ctrl-C cancels this task instead.
+        with contextlib.suppress(NotImplementedError):
             for number in (signal.SIGINT, signal.SIGTERM):
                 asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         cli.terminal.out(url)

@@ -75,9 +75,8 @@ def _split(data: bytes, file_name: str) -> Iterator[tuple[str, list[Manifest]]]:
         for text in filter(None, _DOCUMENT_START.split(data.decode(json.detect_encoding(data)))):
             yield text, cronjob_files.parse(text.encode(), file_name, [])
     except (UnicodeError, exits.UsageError):
-        cronjob_files.parse(
-            data, file_name, []
-        )  # This reports the error with its position in the whole file.
+        # This reports the error with its position in the whole file.
+        cronjob_files.parse(data, file_name, [])
         raise
 
 

@@ -38,9 +38,8 @@ async def perform(context: Context) -> Response:
     warnings = []
     for job_id in job_ids:
         try:
-            broker_warnings = await _apply(
-                context, verb, job_id
-            )  # This is "" if the action caused none.
+            # This is "" if the action caused none.
+            broker_warnings = await _apply(context, verb, job_id)
             warnings.append(broker_warnings)
         except errors.CallError as error:
             rejected.append(error.message)

@@ -113,9 +113,8 @@ class Input(NamedTuple):
                 data = msgspec.json.encode(self._header(field, value))
             elif field.startswith(PARAMETER):
                 name = field.removeprefix(PARAMETER).removesuffix(":")
-                is_json = field.endswith(
-                    ":"
-                )  # In `param.NAME:=JSON`, the colon is parsed as part of the field.
+                # In `param.NAME:=JSON`, the colon is parsed as part of the field.
+                is_json = field.endswith(":")
                 data = value.encode() if is_json else msgspec.json.encode(value)
             else:
                 continue

@@ -43,15 +43,14 @@ async def _add_job(admin: Admin, request: Input) -> Response:
     if not re.fullmatch(r"[0-9]{1,9}", priority := request.query.get("priority", "0")):
         raise invalid("priority", "must be a whole number from 0 to 2097151")
     data, content_type = request.payload()
+    # The broker rejects this with its own limit.
     job = types_pb2.JobSpec(
         queue=request.path["queue"],
         name=_name(request),
         data=data,
         content_type=content_type,
         priority=int(priority),
-        delay_ms=min(
-            request.duration_ms("delay"), _MAX_DELAY_MS
-        ),  # The broker rejects this with its own limit.
+        delay_ms=min(request.duration_ms("delay"), _MAX_DELAY_MS),
         group_id=request.query.get("group", ""),
         idempotency_key=request.key(),
     )
@@ -68,17 +67,15 @@ async def _run_template(admin: Admin, request: Input) -> Response:
         run = await admin.run_flow_template(message)
     except errors.InvalidArgument as error:
         name = error.metadata.get("parameter", "")
-        expected = error.metadata.get(
-            "expected"
-        )  # The parameter's declared type, if its value had another.
+        # The parameter's declared type, if its value had another.
+        expected = error.metadata.get("expected")
         field = PARAMETER + name
         if expected and field in request.query:
             raise invalid(
                 field, f"must be {expected}; to send JSON instead of text, write {field}:=VALUE"
             ) from error
-        if expected and name == request.query.get(
-            "body"
-        ):  # `?body=NAME` made the whole body this parameter's value.
+        # `?body=NAME` made the whole body this parameter's value.
+        if expected and name == request.query.get("body"):
             _, non_json_type = request.payload()
             if non_json_type:
                 problem = f"parameter {name} must be {expected}, but a body of this type is text; send application/json"
@@ -154,9 +151,8 @@ def _outcome(job: types_pb2.Job) -> dict[str, Any]:
     if cause := proto_values.unavailable_result(job):
         return {"error": {"reason": "result_unavailable", "message": cause}}
     if job.result_content_type in ("", "application/json"):
-        with suppress(
-            msgspec.DecodeError, ValueError, RecursionError
-        ):  # The broker does not check the results that workers send.
+        # The broker does not check the results that workers send.
+        with suppress(msgspec.DecodeError, ValueError, RecursionError):
             return {"result": msgspec.json.decode(job.result.decode() or "null", type=msgspec.Raw)}
     return {
         "resultBase64": base64.b64encode(job.result).decode(),

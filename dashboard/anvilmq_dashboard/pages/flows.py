@@ -121,9 +121,8 @@ async def _show_graph(
         request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
         root = (await context.admin.get_flow(request)).root
     steps = list(flow_steps.outline(root))
-    outermost_steps = [
-        step for step in steps if not step.parents
-    ]  # Those that are not inside a loop or a template.
+    # Those that are not inside a loop or a template.
+    outermost_steps = [step for step in steps if not step.parents]
     root_step = flow_steps.FlowStep(root.job.node_key, root, after=())
     start_ms, length_ms = flow_steps.time_range(root, steps, context.info.now_at_ms)
     return context.render(

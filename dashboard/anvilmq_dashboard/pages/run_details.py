@@ -61,9 +61,8 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
     # False sorts first, so the cause of the failure is first, and optional or clean-up steps last.
     failed.sort(key=lambda job: (job.job_id != root.caused_by_job_id, job.job_id in secondary))
     started_at_ms = min((job.started_at_ms for job in jobs if job.started_at_ms), default=0)
-    lacks_defaults = bool(
-        flow.template and not flow.defaults_json
-    )  # Runs before release 0.6 did not record them.
+    # Runs before release 0.6 did not record them.
+    lacks_defaults = bool(flow.template and not flow.defaults_json)
     failed_logs = await logs(context, failed[:_MAX_FAILED_LOGS], known=jobs)
     is_whole_run = not root.parent_ids  # The page can also show one part of a larger flow.
     is_finished_run = bool(root.finished_at_ms) and is_whole_run

@@ -117,9 +117,8 @@ class Sessions:
             raise
         session.token_name = caller.name
         session_id = session_id or secrets.token_urlsafe(32)
-        if (
-            self._sessions.setdefault(session_id, session) is not session
-        ):  # A concurrent request has signed in.
+        # A concurrent request has signed in.
+        if self._sessions.setdefault(session_id, session) is not session:
             await session.transport.close()
         if len(self._sessions) > MAX_SESSIONS:
             await self._evict()

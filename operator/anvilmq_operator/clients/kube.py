@@ -335,9 +335,8 @@ def _decoded(data: bytes) -> dict[str, Any]:
     try:
         response = msgspec.json.decode(data or b"{}")
     except (msgspec.DecodeError, RecursionError):
-        response = json.loads(
-            data
-        )  # This is slower, but the operator lets it decode objects of any depth.
+        # This is slower, but the operator lets it decode objects of any depth.
+        response = json.loads(data)
     return response if isinstance(response, dict) else {}
 
 

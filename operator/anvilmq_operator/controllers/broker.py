@@ -54,9 +54,8 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
     Brokers get a new default image a few at a time. One that cannot be reconciled is marked with
     `set_blocked`, so that the others do not wait for it.
     """
-    with (
-        kube.broker_lane()
-    ):  # Use the API threads that are reserved for Brokers, which other kinds cannot fill.
+    # Use the API threads that are reserved for Brokers, which other kinds cannot fill.
+    with kube.broker_lane():
         resource = await observe.resource(ctx.kube, key)
         if resource is None:
             await handle_deleted(ctx, key.namespace)

@@ -96,15 +96,13 @@ class Context:
         key = resource.key
         self.notices.observe(resource)
         if key.kind == model.FLOW_RUN:
-            self.run_line.observe(
-                resource
-            )  # This keeps the runs that compete for a concurrency slot in order.
+            # This keeps the runs that compete for a concurrency slot in order.
+            self.run_line.observe(resource)
         elif key.kind == model.BROKER:
             self.upgrades.observe(resource)
         previous_broker = self.registry.brokers.get(key.namespace)
-        affects_dependents = self.registry.remember(
-            resource
-        )  # True only for a FlowTemplate or Broker that changed.
+        # True only for a FlowTemplate or Broker that changed.
+        affects_dependents = self.registry.remember(resource)
         if not affects_dependents:
             return
         if key.kind == model.FLOW_TEMPLATE:
@@ -155,9 +153,8 @@ class Context:
         for outer in outer_templates:
             for key in self.registry.dependents_of(outer.namespace, outer.name):
                 if key.kind == model.FLOW_RUN:
-                    self.queue.add(
-                        key
-                    )  # A run of an outer template does not start until the nested ones are applied.
+                    # A run of an outer template does not start until the nested ones are applied.
+                    self.queue.add(key)
 
     def _queue_now(self, key: model.Key) -> None:
         """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is assigned."""
@@ -185,9 +182,8 @@ class Context:
                     resource = await observe.resource(self.kube, broker_key(namespace))
                 self._checked_ms[namespace] = now
                 if resource is None:
-                    self.registry.forget_broker(
-                        namespace
-                    )  # This caches a view whose state is MISSING.
+                    # This caches a view whose state is MISSING.
+                    self.registry.forget_broker(namespace)
                 else:
                     self.remember(resource)
             return self.registry.brokers[namespace]

@@ -151,9 +151,8 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
         invalid, denial = await ctx.managed_pools.check(resource)
         if invalid is not None:
             return _rejected(kind, invalid)
-        if (
-            denial
-        ):  # An admission policy refused a dry run of a pod. The policy can change, so only warn.
+        # An admission policy refused a dry run of a pod. The policy can change, so only warn.
+        if denial:
             await ctx.events.post(resource, Reason.REQUEST_DENIED, denial, warning=True)
         if resource.adopts:  # An annotation lets it take over an unowned definition.
             await _release_from_other_namespace(ctx, resource)

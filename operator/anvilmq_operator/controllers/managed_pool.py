@@ -377,9 +377,8 @@ class ManagedPools:
         pods, or a mounted Secret. One copy is kept for each kind of access that the `current`
         handlers do not need. The copies never run.
         """
-        queue, _ = inline.step_target(
-            template, step=""
-        )  # All of a template's steps share this queue.
+        # All of a template's steps share this queue.
+        queue, _ = inline.step_target(template, step="")
         current_needs = set(map(_needs, current))
         previous = [item for item in before if item["queues"] == [queue]]
         old_by_need = {_needs(item): item for item in previous if _needs(item) not in current_needs}

@@ -235,9 +235,8 @@ class Registry:
             model.Key(model.FLOW_TEMPLATE, key.namespace, entry.template) if entry.template else key
         )
         owner_entry = self.entries.get(owner, entry)
-        denial = self.dry_run(
-            owner
-        ).denial  # Why Kubernetes refused a dry run of the handlers' pods, if it did.
+        # Why Kubernetes refused a dry run of the handlers' pods, if it did.
+        denial = self.dry_run(owner).denial
         # The operator's own pool runs the handlers.
         pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
         hazard = None

@@ -59,9 +59,8 @@ class RemovedHandlers:
             # before cancelling, or a run that starts between the two calls would be missed.
             may_start_more_runs = await self._is_deleted_but_still_in_broker(namespace, owner)
             if owner["kind"] == model.FLOW_TEMPLATE:
-                await self._cancel_template_jobs(
-                    namespace, owner, job_name=""
-                )  # An empty name selects every step.
+                # An empty name selects every step.
+                await self._cancel_template_jobs(namespace, owner, job_name="")
             else:
                 await self._cancel_scheduled(namespace, queue, owner)
         except errors.AnvilError as error:
@@ -112,9 +111,8 @@ class RemovedHandlers:
         template's handlers have been removed.
         """
         template = owner["name"]
-        queue, prefix = inline.step_target(
-            template, step=""
-        )  # A step's job is named prefix + step.
+        # A step's job is named prefix + step.
+        queue, prefix = inline.step_target(template, step="")
         reason = _reason(owner)
         specs = {
             item["metadata"]["name"]: item["spec"]

@@ -417,9 +417,8 @@ class Resync:
         telemetry, now = self._ctx.telemetry, self._ctx.clock.monotonic_ms()
         for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)
-        counts: dict[tuple[str, str], int] = defaultdict(
-            int
-        )  # By kind, and by readiness as "true" or "false".
+        # By kind, and by readiness as "true" or "false".
+        counts: dict[tuple[str, str], int] = defaultdict(int)
         for entry in self._ctx.registry.entries.values():
             counts[entry.key.kind, str(entry.synced).lower()] += 1
         telemetry.lost_nodes.clear()

@@ -270,9 +270,8 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
     except errors.AnvilError as error:
         verdict = verdicts.from_error(error)
         if verdict.reason in (Reason.BROKER_NOT_READY, Reason.TEMPLATE_NOT_READY):
-            ctx.retry_resync(
-                resource.key.namespace
-            )  # An early resync of the namespace queues this run again.
+            # An early resync of the namespace queues this run again.
+            ctx.retry_resync(resource.key.namespace)
         # If only this template is the problem, the runs of other templates need not wait behind
         # this one.
         ctx.run_line.note_rejection(

@@ -77,9 +77,8 @@ class Workqueue:
 
     def retry(self, key: Key) -> None:
         """Requeue the key with exponential backoff."""
-        failures = self._failures[key] = min(
-            self._failures.get(key, 0) + 1, 64
-        )  # 2**1024 overflows a float.
+        # 2**1024 overflows a float.
+        failures = self._failures[key] = min(self._failures.get(key, 0) + 1, 64)
         # Jitter prevents keys that failed together from retrying together.
         self.add(key, min(MAX_RETRY_S, FIRST_RETRY_S * 2**failures) * random.uniform(0.8, 1.2))
 

@@ -163,9 +163,8 @@ def decide(
         )
     is_same_as_rejected_request = rejected == rejection(resource, broker)
     if is_same_as_rejected_request and _is_stalled(resource):
-        return (
-            Step()
-        )  # Sending it again would not help, and the status already shows the rejection.
+        # Sending it again would not help, and the status already shows the rejection.
+        return Step()
     return Step(send=True)
 
 
@@ -386,7 +385,9 @@ def has_references(resource: model.Resource) -> bool:
     """Return whether a FlowTemplate has a reference in a pod or a request, which an earlier release may have ignored."""
     handlers = inline.handlers(resource.key.kind, resource.key.name, resource.spec)
     is_template = resource.key.kind == model.FLOW_TEMPLATE
-    return is_template and any(slot.references for slot in pod_references.slots(list(handlers)))
+    return is_template and any(
+        string.references for string in pod_references.strings_in(list(handlers))
+    )
 
 
 def _with_health(

@@ -94,9 +94,8 @@ def _drop_one_if_full(changes: Changes) -> Changes:
     if len(changes) < MAX_CHANGES:
         return changes
     without_backup = [index for index, change in enumerate(changes) if not change.backup]
-    dropped = max(
-        without_backup, default=len(changes) - 1
-    )  # The oldest change has the highest index.
+    # The oldest change has the highest index.
+    dropped = max(without_backup, default=len(changes) - 1)
     return changes[:dropped] + changes[dropped + 1 :]
 
 

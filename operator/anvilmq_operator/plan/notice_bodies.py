@@ -238,9 +238,8 @@ def _command(notice: Notice, change: Change) -> str:
     if kind == model.BROKER:
         return f"describe brokers.anvilmq.io {subject.key.name}"
     if kind == model.FLOW_RUN:
-        is_in_status = (
-            not subject.reading.is_temporary
-        )  # A FlowRun with a TTL may be gone when the notice is read.
+        # A FlowRun with a TTL may be gone when the notice is read.
+        is_in_status = not subject.reading.is_temporary
     else:
         is_in_status = any(problem.reason == change.reason for problem in subject.reading.problems)
     if is_in_status or not change.run_id:

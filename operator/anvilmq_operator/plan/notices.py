@@ -128,9 +128,8 @@ def updated_silently(subject: Subject, record: Record, situation: Situation) -> 
             reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED),
         )
     if failure is not None:
-        return replace(
-            record, failure=failure.mark
-        )  # The notice that was sent covers this failure too.
+        # The notice that was sent covers this failure too.
+        return replace(record, failure=failure.mark)
     return record
 
 

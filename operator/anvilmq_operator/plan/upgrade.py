@@ -132,9 +132,8 @@ def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progre
     }
 
     if policy.limit == 0:
-        places = (
-            len(members) + 1
-        )  # There is no limit, so even the failure of every Broker leaves a place.
+        # There is no limit, so even the failure of every Broker leaves a place.
+        places = len(members) + 1
     elif is_proven:
         places = policy.limit
     else:

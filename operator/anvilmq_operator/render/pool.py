@@ -185,6 +185,7 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         pod.annotate(metadata, _CONFIG, _runner_config(pool, spec))
         volumes += _runner_volumes(spec)
         pull_secrets = pull_secrets or environment.defaults.image_pull_secrets
+    # A custom command may not serve the health endpoints.
     container = {
         "name": CONTAINER,
         **(_runner(spec, environment) if spec.handlers else _worker(pool, spec)),
@@ -192,9 +193,7 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         "volumeMounts": pod.secret_mounts(volumes),
         "securityContext": pod.container_security(read_only=bool(spec.handlers)),
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        **(
-            {} if spec.command else _probes()
-        ),  # A custom command may not serve the health endpoints.
+        **({} if spec.command else _probes()),
     }
     result = {
         **({"serviceAccountName": object_name(pool.name)} if spec.needs_account else {}),

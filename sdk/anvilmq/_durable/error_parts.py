@@ -118,9 +118,8 @@ def attach(error: Exception, parts: dict[str, Part | None], on_read: OnRead) -> 
             vars(error).setdefault(_OMITTED, _Watched())[name] = on_read
             default = inspect.getattr_static(type(error), name, _UNSET)
             if not hasattr(default, "__get__"):
-                with contextlib.suppress(
-                    TypeError
-                ):  # A class that is written in C cannot be changed.
+                # A class that is written in C cannot be changed.
+                with contextlib.suppress(TypeError):
                     setattr(type(error), name, _OmittedAttribute(name, default))
 
 
@@ -234,11 +233,12 @@ class _Copy:
         return iter(self._members)
 
     def __reduce__(self) -> tuple[Any, ...]:
+        # The run cannot be pickled, so reads go unreported.
         return _Copy, (
             self._members,
             self._path,
             str,
-        )  # The run cannot be pickled, so reads go unreported.
+        )
 
     def __len__(self) -> int:
         return len(self._members)

@@ -405,9 +405,8 @@ class Replay:
     def _poke(self) -> None:
         """Decide again once the loop is quiet. A change in a thread is found by polling instead."""
         if self.is_deciding and self._loop is not None and threads.running_loop() is self._loop:
-            if (
-                self._next_check is not None and self._quiet >= _QUIET_ITERATIONS
-            ):  # The next check is a poll.
+            # The next check is a poll.
+            if self._next_check is not None and self._quiet >= _QUIET_ITERATIONS:
                 self._next_check.cancel()
                 self._next_check = None
             self._quiet = 0

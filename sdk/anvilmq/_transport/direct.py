@@ -85,9 +85,8 @@ class GrpcioDirectStream(Generic[Req, Resp]):
 
     def _give_up(self) -> None:
         self.is_broken = True
-        with contextlib.suppress(
-            Exception
-        ):  # A broken logging handler must not keep the frame from its caller.
+        # A broken logging handler must not keep the frame from its caller.
+        with contextlib.suppress(Exception):
             _log.warning("direct_adds_unavailable: adds will use the I/O thread", exc_info=True)
         self._cancel()
 

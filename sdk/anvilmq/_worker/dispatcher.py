@@ -133,9 +133,8 @@ class Dispatcher:
         if not attempt.interrupt(cause, text):
             return
         if attempt.failed_by_interrupt:
-            with contextlib.suppress(
-                Exception
-            ):  # A broken logging handler must not end the session.
+            # A broken logging handler must not end the session.
+            with contextlib.suppress(Exception):
                 logs.log_final_interrupt(attempt)
         if attempt.slots.withdraw(attempt):
             self._end_unstarted(attempt, settlements.interrupted(attempt))
@@ -279,9 +278,8 @@ class Dispatcher:
 
     def _release_unknown(self, delivery: wire.Delivery, now: float) -> None:
         """Release a job that has no handler, logging once per job name."""
-        slots = next(
-            iter(self._pools.values())
-        )  # Any pool will do, because the job never takes a slot.
+        # Any pool will do, because the job never takes a slot.
+        slots = next(iter(self._pools.values()))
         attempt = self._create_attempt(delivery, cast("RunnableJob", None), slots, now)
         reason = "the worker has no handler for this job"
         self._end_unstarted(

@@ -173,9 +173,8 @@ async def _enter(manager: Any, on_early_end: Callable[[RuntimeError], None]) -> 
     if not entered.done():
         task.result()
     for variable, value in context.items():
-        variable.set(
-            value
-        )  # Handlers see the context variables that a lifespan sets, as with any async hook.
+        # Handlers see the context variables that a lifespan sets, as with any async hook.
+        variable.set(value)
     return leave
 
 

@@ -148,9 +148,8 @@ class LeaseKeeper:
         assert self._process is not None
         assert self._process.stdin is not None
         try:
-            os.write(
-                self._process.stdin.fileno(), f"{line}\n".encode()
-            )  # A short write to a pipe is atomic.
+            # A short write to a pipe is atomic.
+            os.write(self._process.stdin.fileno(), f"{line}\n".encode())
         except OSError as error:
             self._informed = None
             return isinstance(error, BlockingIOError)
@@ -170,10 +169,11 @@ class _Kept(msgspec.Struct):
 
 def main() -> None:
     """Run the keeper until its worker has gone."""
+    # The worker's tasks continue during a graceful shutdown.
     for number in (
         signal.SIGTERM,
         signal.SIGINT,
-    ):  # The worker's tasks continue during a graceful shutdown.
+    ):
         signal.signal(number, signal.SIG_IGN)
     worker, settings = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by the worker
     client = Client.over_grpc(settings)

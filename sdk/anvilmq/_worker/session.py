@@ -518,9 +518,8 @@ class Session:
         """
         self._has_urgent_outcome = False  # Every queued outcome is handled below.
         inbox = self._inbox
-        mark_settling = (
-            self.leases.settle
-        )  # Returns None if the lease is gone or is already settling.
+        # Returns None if the lease is gone or is already settling.
+        mark_settling = self.leases.settle
         buffer_settlement = self._buffer.settle
         while inbox:
             item = inbox.popleft()

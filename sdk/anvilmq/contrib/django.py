@@ -46,9 +46,8 @@ def setup(app: Anvil, *, module: str = "jobs") -> None:
     autodiscover_modules(module)
     for alias, backend in getattr(settings, "TASKS", {}).items():
         if "anvilmq." in backend.get("BACKEND", ""):
-            import_string(f"{TASKS_PACKAGE}.task_backends")[
-                alias
-            ]  # Creating the backend registers its queues.
+            # Creating the backend registers its queues.
+            import_string(f"{TASKS_PACKAGE}.task_backends")[alias]
             autodiscover_modules("tasks")
     if not any(isinstance(middleware, DjangoMiddleware) for middleware in app.middleware):
         # Make it the outermost middleware, because others may also use the database.

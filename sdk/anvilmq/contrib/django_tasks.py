@@ -119,9 +119,8 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         run_at = task.run_after and (
             task.run_after if timezone.is_aware(task.run_after) else task.run_after.astimezone()
         )
-        priority = _MAX_PRIORITY - int(
-            task.priority
-        )  # Django runs higher numbers first, and AnvilMQ lower ones.
+        # Django runs higher numbers first, and AnvilMQ lower ones.
+        priority = _MAX_PRIORITY - int(task.priority)
         if self._database:
             task_id = f"task-{current_ms(self._app):013}-{uuid.uuid4().hex}"
             spec = definition.spec(arguments, custom_id=task_id, priority=priority, run_at=run_at)
@@ -196,9 +195,8 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         if (definition := self._app.registry.get(queue, name)) is not None:
             return definition
         if task is not None:
-            handler.__module__ = (
-                task.func.__module__
-            )  # A child process imports this module to find the handler.
+            # A child process imports this module to find the handler.
+            handler.__module__ = task.func.__module__
             vars(handler)["task"] = task
         return cast(
             "JobDef[Any, Any]", self._app.job(queue=queue, name=name, **self._job_options)(handler)

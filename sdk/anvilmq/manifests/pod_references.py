@@ -48,7 +48,7 @@ _GENERAL_REMEDY: Final = (
 )
 
 
-class Slot(NamedTuple):
+class PodString(NamedTuple):
     """A string in a pod that contains `$(`.
 
     Attributes:
@@ -121,22 +121,27 @@ class Plan(NamedTuple):
     digests: dict[str, str]
 
 
-def slots(handler: Any, lists: Collection[str] = (), *, containing: str = "$(") -> Iterator[Slot]:
+def strings_in(
+    handler: Any, lists: Collection[str] = (), *, containing: str = "$("
+) -> Iterator[PodString]:
     """Yield the strings that may have a reference in a pod template or an HTTP request, which need not be valid."""
-    stack: list[tuple[Any, Slot]] = [(handler, Slot((), None, {}, ""))]
+    stack: list[tuple[Any, PodString]] = [(handler, PodString((), None, {}, ""))]
     while stack:
-        value, slot = stack.pop()
+        value, string = stack.pop()
         if isinstance(value, str) and containing in value:
-            yield slot._replace(lists=lists)
+            yield string._replace(lists=lists)
         elif isinstance(value, dict):
-            is_container = len(slot.path) == 3 and slot.path[:2] in (
+            is_container = len(string.path) == 3 and string.path[:2] in (
                 ("spec", "containers"),
                 ("spec", "initContainers"),
             )
-            container = value if is_container else slot.container
+            container = value if is_container else string.container
             for key, item in reversed(value.items()):
                 stack.append(
-                    (item, Slot((*slot.path, key), value, container, f"{slot.field}.{key}"))
+                    (
+                        item,
+                        PodString((*string.path, key), value, container, f"{string.field}.{key}"),
+                    )
                 )
         elif isinstance(value, list):
             for index, item in reversed(list(enumerate(value))):
@@ -144,7 +149,12 @@ def slots(handler: Any, lists: Collection[str] = (), *, containing: str = "$(") 
                 stack.append(
                     (
                         item,
-                        Slot((*slot.path, index), value, slot.container, f"{slot.field}[{label}]"),
+                        PodString(
+                            (*string.path, index),
+                            value,
+                            string.container,
+                            f"{string.field}[{label}]",
+                        ),
                     )
                 )
 
@@ -212,11 +222,10 @@ def _plan_step(
     reserved_object: dict[str, str] = {}
     warnings: list[str] = []
     handler = step.job.http or pod_defaults.merge(step.job.pod, spec.pod_defaults)
-    # A slot is a string in the pod or the request that may contain references.
-    for slot in slots(handler, spec.allowed_names):
-        where = f"{field}.job.{form}{slot.field}"
-        warnings.extend(_misplaced(slot, where))
-        for reference in slot.flow_references:
+    for string in strings_in(handler, spec.allowed_names):
+        where = f"{field}.job.{form}{string.field}"
+        warnings.extend(_misplaced(string, where))
+        for reference in string.flow_references:
             problem = _obstacle(reference, step, spec, outline, dependencies)
             if not problem:
                 # Record the new dependency, so that a later reference cannot close a cycle.
@@ -224,7 +233,7 @@ def _plan_step(
                 # If the step that it refers to has no result, this step can be skipped too.
                 warnings.extend(_inherited_skip(reference, step, spec, where))
                 reserved_object[reference] = reference
-            elif slot.kind == "variable":
+            elif string.kind == "variable":
                 # Argo and Tekton syntax gets a warning of its own.
                 if not foreign_references.found_in(reference):
                     warnings.append(f"{where}: {reference} stays as text, because {problem}")
@@ -243,23 +252,23 @@ def digest(references: Iterable[str]) -> str:
 def scheduler_warnings(job: specs.JobTemplate) -> list[str]:
     """List the references that stay as text in the pod or request of a JobScheduler."""
     warnings: list[str] = []
-    for slot in slots(job.http or job.pod):
-        where = f"jobTemplate.{'http' if job.http else 'pod'}{slot.field}"
+    for string in strings_in(job.http or job.pod):
+        where = f"jobTemplate.{'http' if job.http else 'pod'}{string.field}"
         remedy = "only the steps of a FlowTemplate can use it"
-        warnings += _misplaced(slot, where)
+        warnings += _misplaced(string, where)
         warnings += (
-            f"{where}: {text} stays as text, because {remedy}" for text in slot.flow_references
+            f"{where}: {text} stays as text, because {remedy}" for text in string.flow_references
         )
     return warnings
 
 
 def rejection_remedy(pod: Any, rejection: str) -> str:
     """Return a remedy to append to a message in which Kubernetes rejects a name that has a reference, or ""."""
-    for slot in slots(pod):
+    for string in strings_in(pod):
         if (
-            slot.references
-            and slot.text in rejection
-            and (name := allowed_names.list_for(slot.path))
+            string.references
+            and string.text in rejection
+            and (name := allowed_names.list_for(string.path))
         ):
             return f"; to use a reference in this field, list the possible values in allowedNames.{name}"
     return ""
@@ -305,28 +314,28 @@ def _check_allowed_names(spec: specs.TemplateSpec) -> None:
             raise specs.ManifestError(f"allowedNames.images[{index}]: {remedy}")
 
 
-def _misplaced(slot: Slot, where: str) -> Iterator[str]:
+def _misplaced(string: PodString, where: str) -> Iterator[str]:
     """Warn of the references in one string of a pod or a request that cannot be replaced where they are written.
 
-    `slot` is that string, and `where` is its path. `slot.kind` names the kind of field, such as
+    `string` is that string, and `where` is its path. `string.kind` names the kind of field, such as
     "variable" for the value of an environment variable. It is empty if the field does not support
     references.
     """
-    if slot.kind == "image" and slot.references and not TAGGED_IMAGE.fullmatch(slot.text):
+    if string.kind == "image" and string.references and not TAGGED_IMAGE.fullmatch(string.text):
         yield f"{where}: only the tag or digest can be a reference, unless a FlowTemplate has allowedNames.images"
-    if slot.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", slot.text):
+    if string.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", string.text):
         yield f"{where}: $(params) stays as text; name one parameter, as in $(params.NAME)"
-    if slot.kind:
+    if string.kind:
         return
     remedy = _GENERAL_REMEDY
     # A path inside a container has the form ("spec", "containers", INDEX, FIELD, ...).
-    if slot.container and slot.path[3] in ("command", "args"):
+    if string.container and string.path[3] in ("command", "args"):
         remedy = f"{_VARIABLE_REMEDY} here"
-    elif slot.path[-1] in ("subPath", "subPathExpr"):
+    elif string.path[-1] in ("subPath", "subPathExpr"):
         remedy = f"{_VARIABLE_REMEDY} in subPathExpr"
-    elif name := allowed_names.list_for(slot.path):
+    elif name := allowed_names.list_for(string.path):
         remedy = f"it works here only in a FlowTemplate that lists the possible values in allowedNames.{name}"
-    for reference in slot.references:
+    for reference in string.references:
         if foreign_references.found_in(reference):
             continue  # It has a warning of its own.
         # Warn only of text that is clearly meant as a reference. In a script, $(run.sh) is a shell
@@ -352,7 +361,9 @@ def _inherited_skip(
     parsed = grammar.parse(reference[2:-1])
     if not parsed or not parsed.step or parsed.optional or parsed.part != "result":
         return
-    is_own = any(reference in slot.references for slot in slots(step.job.http or step.job.pod))
+    is_own = any(
+        reference in string.references for string in strings_in(step.job.http or step.job.pod)
+    )
     if not is_own and (
         step.run_if in ("Failed", "Finished") or any(step is one for one in spec.finally_steps)
     ):

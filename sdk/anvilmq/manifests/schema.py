@@ -140,9 +140,8 @@ def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str
         field_schema = known.get(name, schema.get("additionalProperties"))
         if field_schema is None:
             raise ManifestError(f"{path}.{name}: unknown field; {_suggestion(name, list(known))}")
-        is_job_payload = (
-            name == "data" and "dataJSON" in known
-        )  # Only a job has both of these fields.
+        # Only a job has both of these fields.
+        is_job_payload = name == "data" and "dataJSON" in known
         if is_job_payload:
             _check_payload(value, f"{path}.data")
         # Null is a real value in free-form fields such as `data`, whose schema is empty.

@@ -328,17 +328,15 @@ def has_sample_values(handler: Handler) -> bool:
     If so, an admission policy can deny that pod and still accept the real ones.
     """
     allowed = _allowed(handler)
-    # A slot is a string in the pod that may contain references.
-    for slot in pod_references.slots(handler.pod, allowed):
-        if (
-            slot.kind == "name"
-        ):  # A run chooses this name, such as a Secret's, from a list in `allowedNames`.
-            list_name = allowed_names.list_for(slot.path)
+    for string in pod_references.strings_in(handler.pod, allowed):
+        # A run chooses this name, such as a Secret's, from a list in `allowedNames`.
+        if string.kind == "name":
+            list_name = allowed_names.list_for(string.path)
             sample = allowed_names.sample(list_name, allowed)
             # A sample that is not literally in the list was made up to match a wildcard.
             if sample not in allowed[list_name]:
                 return True
-        elif slot.kind in _FORMATS:
+        elif string.kind in _FORMATS:
             return True  # This is an image tag, a resource quantity, or the key of a Secret or a ConfigMap.
     return False
 
@@ -404,8 +402,8 @@ def unreplaced(handler: Handler, payload: bytes) -> list[str]:
     return sorted(
         {
             text
-            for slot in pod_references.slots(handler.pod, _allowed(handler))
-            for text in slot.flow_references
+            for string in pod_references.strings_in(handler.pod, _allowed(handler))
+            for text in string.flow_references
         }
     )
 
@@ -421,39 +419,39 @@ def _replace_references(
     `$(data.FIELD)` is read from the payload. Other references, such as `$(params.day)`, are read
     from `values`, which the broker has resolved. They stay as text if `values` is None.
     """
-    # A slot is a string in the pod that may contain references.
-    for slot in pod_references.slots(template, _allowed(handler)):
-        if not slot.kind:
+    for string in pod_references.strings_in(template, _allowed(handler)):
+        if not string.kind:
             continue  # This field does not support references.
-        label = slot.holder.get("name") if slot.kind == "variable" else slot.text
-        subject = f"{slot.kind} {label}"  # Errors name the field this way, as in "variable DAY".
-        if slot.kind == "image":
-            repository, text = _split_image(slot, handler)  # Only the tag or digest can change.
+        label = string.holder.get("name") if string.kind == "variable" else string.text
+        subject = f"{string.kind} {label}"  # Errors name the field this way, as in "variable DAY".
+        if string.kind == "image":
+            repository, text = _split_image(string, handler)  # Only the tag or digest can change.
         else:
-            repository, text = "", slot.text
-        flow_values = _flow_values(slot, values, subject)
+            repository, text = "", string.text
+        flow_values = _flow_values(string, values, subject)
         text = _substitute(text, payload, flow_values, subject)
-        if slot.kind == "name":
-            _check_allowed_name(text, slot, handler, subject)
-        if slot.kind in _FORMATS:
-            format_name, pattern = _FORMATS[slot.kind]
+        if string.kind == "name":
+            _check_allowed_name(text, string, handler, subject)
+        if string.kind in _FORMATS:
+            format_name, pattern = _FORMATS[string.kind]
             if not pattern.fullmatch(text):
                 shown = text[1:200] if repository else text[:200]  # Omit an image's ":" or "@".
                 source = "the value that it refers to" if flow_values else "the payload"
                 problem = f"{shown!r} is not a valid {format_name}"
                 raise PayloadUnusable(f"{subject}: {problem}; correct {source}")
-        key = slot.path[-1]
-        slot.holder[key] = repository + text  # `holder` is the dict or list that has the string.
+        key = string.path[-1]
+        string.holder[key] = repository + text  # `holder` is the dict or list that has the string.
 
 
 def _flow_values(
-    slot: pod_references.Slot,
+    string: pod_references.PodString,
     values: Mapping[str, msgspec.Raw] | None,
     subject: str,
 ) -> dict[str, str]:
-    """Map each reference in a pod's string that the broker resolves to the text of its value.
+    """Return the text that replaces each of a pod string's references to the flow.
 
-    `values` has the resolved JSON by reference, or is None if the job carries no such values.
+    The broker resolves such references, as in `$(params.day)`, and sends their JSON with the job.
+    `values` has that JSON by reference, or is None if the job carries none.
 
     Raises:
         PayloadUnusable: A value is missing, because its reference was added after the run started.
@@ -461,7 +459,7 @@ def _flow_values(
     if values is None:
         return {}
     try:
-        return {name: _unquoted(values[name]) for name in slot.flow_references}
+        return {name: _unquoted(values[name]) for name in string.flow_references}
     except KeyError as error:
         problem = f"{subject} needs {error.args[0]}, which is newer than this run; start a new run"
         raise PayloadUnusable(problem) from None
@@ -469,69 +467,69 @@ def _flow_values(
 
 def _check_allowed_name(
     name: str,
-    slot: pod_references.Slot,
+    string: pod_references.PodString,
     handler: Handler,
     subject: str,
 ) -> None:
-    """Raise PayloadUnusable unless `allowedNames` permits this name in the pod's field `slot`."""
+    """Raise PayloadUnusable unless `allowedNames` permits this name in the pod's field `string`."""
     # A job's data is not trusted, so the list comes from the handler.
-    problem = allowed_names.problem(name, allowed_names.list_for(slot.path), _allowed(handler))
+    problem = allowed_names.problem(name, allowed_names.list_for(string.path), _allowed(handler))
     if problem:
         raise PayloadUnusable(f"{subject}: {name[:200]!r} {problem}")
 
 
 def _fill_samples(template: dict[str, Any], handler: Handler) -> None:
     """Replace each reference that Kubernetes would reject with a value that it accepts."""
-    for slot in pod_references.slots(template, _allowed(handler)):
-        name = slot.path[-1]
-        if slot.kind == "image":
-            repository, version = _split_image(slot, handler)
-            slot.holder[name] = repository + (
+    for string in pod_references.strings_in(template, _allowed(handler)):
+        name = string.path[-1]
+        if string.kind == "image":
+            repository, version = _split_image(string, handler)
+            string.holder[name] = repository + (
                 f"@sha256:{'0' * 64}" if "@" in version else ":sample"
             )
-        elif slot.kind == "name":
-            slot.holder[name] = allowed_names.sample(
-                allowed_names.list_for(slot.path), _allowed(handler)
+        elif string.kind == "name":
+            string.holder[name] = allowed_names.sample(
+                allowed_names.list_for(string.path), _allowed(handler)
             )
-        elif slot.kind == "key" and _is_replaceable(slot, handler):
-            slot.holder[name] = "sample"
-        elif slot.kind == "quantity" and _is_replaceable(slot, handler):
+        elif string.kind == "key" and _is_replaceable(string, handler):
+            string.holder[name] = "sample"
+        elif string.kind == "quantity" and _is_replaceable(string, handler):
             # A request cannot exceed its limit, so use the other one if it is fixed.
             bounds = [
                 one.get(name)
-                for one in slot.container["resources"].values()
+                for one in string.container["resources"].values()
                 if isinstance(one, dict)
             ]
             fixed = (bound for bound in bounds if bound is not None and "$(" not in str(bound))
-            slot.holder[name] = next(
+            string.holder[name] = next(
                 fixed, _SAMPLE_QUANTITIES.get(str(name).partition("-")[0], "1")
             )
 
 
-def _is_replaceable(slot: pod_references.Slot, handler: Handler) -> bool:
+def _is_replaceable(string: pod_references.PodString, handler: Handler) -> bool:
     """Return whether a handler can replace every reference in a string, so that no `$` remains.
 
     Any handler can use `$(data.FIELD)`. Only a step has the flow's values, such as `$(params.day)`.
     """
-    is_available = _is_step(handler) or not slot.flow_references
-    return is_available and "$" not in pod_references.REFERENCE.sub("", slot.text)
+    is_available = _is_step(handler) or not string.flow_references
+    return is_available and "$" not in pod_references.REFERENCE.sub("", string.text)
 
 
-def _split_image(slot: pod_references.Slot, handler: Handler) -> tuple[str, str]:
+def _split_image(string: pod_references.PodString, handler: Handler) -> tuple[str, str]:
     """Split an image such as `app:$(params.tag)` into `app` and `:$(params.tag)`.
 
     Raises:
         Malformed: The repository has a reference. Or the tag or digest has one that this handler
             has no value for, such as `$(params.tag)` in a handler that is not a step of a flow.
     """
-    match = pod_references.TAGGED_IMAGE.fullmatch(slot.text)
-    if match and _is_replaceable(slot, handler):
+    match = pod_references.TAGGED_IMAGE.fullmatch(string.text)
+    if match and _is_replaceable(string, handler):
         return match[1], match[2]
     if _is_step(handler):
         remedy = "list the images in allowedNames.images, or write it as REPOSITORY:$(params.NAME)"
     else:
         remedy = "write it as REPOSITORY:$(data.FIELD), and put the value in the job's data"
-    raise Malformed(f"image {slot.text}: only the tag or digest can be a reference; {remedy}")
+    raise Malformed(f"image {string.text}: only the tag or digest can be a reference; {remedy}")
 
 
 def _substitute(text: str, payload: str, flow_values: Mapping[str, str], subject: str) -> str:

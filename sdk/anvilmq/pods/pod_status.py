@@ -75,7 +75,7 @@ def _message_explains(pod: Live, container: str, terminated: Live) -> bool:
     With `resultFrom: Fields`, the container writes its result there instead. If the container never
     started, however, the message comes from the container runtime and says why.
     """
-    # A process that has run ends with one of these reasons. Others, such as StartError, precede it.
+    # With any other reason, such as StartError, the kubelet or the runtime wrote the message.
     has_started = terminated.get("reason", "Error") in ("Error", "OOMKilled")
     if not has_started:
         return True

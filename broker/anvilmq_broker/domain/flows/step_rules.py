@@ -341,9 +341,8 @@ def hold_again(
         change = lifecycle.retry(job, pending_with_hold, context, reset_attempts=True)
         change = replace(change, job=replace(change.job, compensates=False, compensating=False))
         flags |= UNRESOLVED  # Its references must be replaced with the new inputs.
-        gate = (
-            None if restart == Gate() else restart
-        )  # A job with only default options stores no gate.
+        # A job with only default options stores no gate.
+        gate = None if restart == Gate() else restart
     if job.graph_flags & OWNER:
         flags |= UNRESOLVED  # This makes the node's children wait until it has started again.
     return replace(change, job=replace(change.job, graph_flags=flags, gate=gate, started_at_ms=0))

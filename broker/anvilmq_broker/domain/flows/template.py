@@ -393,9 +393,8 @@ def render(
                 return flow.with_node_path(empty, template.spec.nodes, index)
         if (rejection := _check_rendered_job(job, bounds)) is not None:
             return flow.with_node_path(rejection, template.spec.nodes, index)
-        measured = (
-            job if node.step is None else rendered
-        )  # In a graph, the step's definition counts too.
+        # In a graph, the step's definition counts too.
+        measured = job if node.step is None else rendered
         remaining -= len(_encode(measured))
         if remaining < 0:
             return _too_large("parameters_json", "the rendered flow", "use smaller parameters")

@@ -88,9 +88,8 @@ def _describe(
     )
     wait = wait or (_wait(cache, db, job, attempts, now_ms) if query.wait else None)
     if wait is not None:
-        if (
-            job.is_held and cache.restore_held_at_ms
-        ):  # No step or graph times out during the hold (rule 8.7).
+        # No step or graph times out during the hold (rule 8.7).
+        if job.is_held and cache.restore_held_at_ms:
             wait = msgspec.structs.replace(wait, until_at_ms=0)
         wait = queue_queries.explain_wait(cache, job.queue, wait, now_ms)
     stored = None

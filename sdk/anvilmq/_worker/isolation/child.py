@@ -234,9 +234,8 @@ class _Child:
             and _Parent.send.__code__ not in running
         ):
             self._to_interrupt = None
-            if not isinstance(
-                sys.exception(), Interrupted
-            ):  # The handler is not already cleaning up.
+            # The handler is not already cleaning up.
+            if not isinstance(sys.exception(), Interrupted):
                 raise Interrupted(attempt.cause, attempt.cause_text)
 
     def _create_attempt(self, run: messages.Run) -> Attempt:

@@ -49,9 +49,8 @@ def purge(anvil: Anvil, queue: str) -> int:
                 for call in [
                     anvil.client.call(jobs.DeleteJobResponse, request) for request in requests
                 ]:
-                    with contextlib.suppress(
-                        errors.JobNotFound, errors.FailedPrecondition
-                    ):  # A worker has taken it.
+                    # A worker has taken it.
+                    with contextlib.suppress(errors.JobNotFound, errors.FailedPrecondition):
                         deleted += call.result().deleted_count
     delete = anvil.queue(queue).delete_jobs_sync
     return deleted + delete(states=["waiting"] if info.workers else ["waiting", "delayed"]).changed
@@ -74,7 +73,6 @@ def _postponed_pages(anvil: Anvil, info: QueueInfo) -> Iterator[list[str]]:
     )
     while has_more:
         page = anvil.client.call(jobs.ListJobsResponse, request).result()
-        yield [
-            job.job_id for job in page.jobs if job.starts > job.attempt
-        ]  # A release refunds its attempt.
+        # A release refunds its attempt.
+        yield [job.job_id for job in page.jobs if job.starts > job.attempt]
         request.page_token, has_more = page.next_page_token, bool(page.next_page_token)

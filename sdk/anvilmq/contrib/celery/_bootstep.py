@@ -137,9 +137,8 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         self._timer = c.timer.call_repeatedly(1.0, self.refresh)
         if self._is_started:  # The consumer is restarting.
             return
-        if not isinstance(
-            c.pool, prefork.TaskPool
-        ):  # Tasks share the interpreter with the thread that renews leases.
+        # Tasks share the interpreter with the thread that renews leases.
+        if not isinstance(c.pool, prefork.TaskPool):
             self.handler.keeper = LeaseKeeper(self._anvil.client.settings)
             self.handler.keeper.ensure_running()
         self._is_started = True
@@ -157,9 +156,8 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             worker = Worker(
                 app, queues=queues, concurrency=self.handler.concurrency, **self.options
             )
-        worker_id = (
-            worker.id if worker else c.hostname
-        )  # The ID of a hosted worker is not known here.
+        # The ID of a hosted worker is not known here.
+        worker_id = worker.id if worker else c.hostname
         arguments = [queues, worker_id, self._declare(queues, worker_id)]
         threading.Thread(target=self._maintain_schedulers, args=arguments, daemon=True).start()
         arguments = [self._anvil, self.deliveries.callbacks, self._stopped]
@@ -184,9 +182,8 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
     def acknowledge(self, tag: str, ending: Exception | None) -> None:
         """Settle a message that Celery has rejected, or that a custom Strategy has handled."""
         if (delivery := self.deliveries.by_tag.get(tag)) is not None and delivery.request is None:
-            self.handler.inbox.post(
-                lambda: delivery.end(ending)
-            )  # A revocation is announced after this call.
+            # A revocation is announced after this call.
+            self.handler.inbox.post(lambda: delivery.end(ending))
 
     def refresh(self) -> None:
         """Follow the pool's size, which control commands can change, and its processes."""
@@ -221,9 +218,8 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         self._stopped.set()
         self.stop(c)
         self.handler.inbox.run_all()
-        if (
-            worker_state.should_terminate is None
-        ):  # After a warm shutdown, the pool has reported every start.
+        # After a warm shutdown, the pool has reported every start.
+        if worker_state.should_terminate is None:
             self.deliveries.take_back()
         self._abandon_tasks()
         if self._worker is not None:

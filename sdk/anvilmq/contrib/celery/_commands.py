@@ -91,6 +91,5 @@ def _apply_if_kept(
 
 
 signals.worker_init.connect(_prepare_worker)
-signals.beat_init.connect(
-    replace_beat, dispatch_uid="anvilmq"
-)  # The import hook may have connected it already.
+# The import hook may have connected it already.
+signals.beat_init.connect(replace_beat, dispatch_uid="anvilmq")

@@ -37,9 +37,8 @@ def connect(url: str, options: dict[str, Any]) -> Anvil:
 @functools.cache
 def _app(url: str | None, *credentials: Any) -> Anvil:
     if url is not None:
-        url = url.removesuffix(
-            "/0"
-        )  # Redis's default database. Other numbers would silently share its queues.
+        # Redis's default database. Other numbers would silently share its queues.
+        url = url.removesuffix("/0")
         parse_url(url, "broker_url")
     return Anvil(url, **dict(zip(CREDENTIALS, credentials, strict=True)))
 

@@ -108,9 +108,8 @@ class Handler:
             worker_state.revoked.discard(payload["id"])
         elif any(item.name == _messages.REVOKED_SIGNAL for item in stored.checkpoints):
             worker_state.revoked.add(payload["id"])
-        job_id, start = payload.get(
-            "ended", ("", 0)
-        )  # A redriven dead letter has the payload of another job.
+        # A redriven dead letter has the payload of another job.
+        job_id, start = payload.get("ended", ("", 0))
         return bool(job_id == job.id and stored.starts_before_retry < start)
 
     async def _supervise(self, delivery: Delivery) -> Ending:
@@ -131,9 +130,8 @@ class Handler:
                     asyncio.get_running_loop().call_later(_COMMAND_WAIT_S, self.inbox.post, stop)
 
     def _must_stop(self, delivery: Delivery) -> bool:
-        if (
-            delivery.job.cause == "lease_lost"
-        ):  # Without `acks_late`, no other worker may run the task.
+        # Without `acks_late`, no other worker may run the task.
+        if delivery.job.cause == "lease_lost":
             return bool(delivery.request.task.acks_late)
         return (
             delivery.job.cause != "shutdown"
@@ -182,9 +180,8 @@ class Handler:
             )
             retry.__cause__ = cause if isinstance(cause, BaseException) else None
             return retry
-        if isinstance(
-            ending, exceptions.Retry | exceptions.Ignore
-        ):  # A retry may continue as another job.
+        # A retry may continue as another job.
+        if isinstance(ending, exceptions.Retry | exceptions.Ignore):
             return "RETRY" if isinstance(ending, exceptions.Retry) else "IGNORED"
         # `ended` lets a later delivery tell a manual retry from an outcome that never reached the
         # broker.

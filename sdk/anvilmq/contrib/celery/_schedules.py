@@ -120,9 +120,8 @@ def stored_by_workers(anvil: Anvil, celery: Any) -> dict[str, tuple[str, object]
     while True:
         page = anvil.client.call(wire.ListSchedulersResponse, request).result()
         for scheduler in page.schedulers:
-            with contextlib.suppress(
-                ValueError, LookupError, TypeError
-            ):  # Another program has stored this payload.
+            # Another program has stored this payload.
+            with contextlib.suppress(ValueError, LookupError, TypeError):
                 job = scheduler.spec.job
                 if not scheduler.HasField("owner"):
                     stored[scheduler.name] = job.queue, json.loads(job.data)[_IN_WORKERS]
@@ -266,9 +265,8 @@ def _encode_call(celery: Any, entry: Any) -> str | None:
     exact = stored if (serializer or celery.conf.task_serializer) == "json" else stored | arguments
     with contextlib.suppress(TypeError, ValueError):
         if json.loads(json.dumps(exact)) == exact:
-            return str(json.dumps(stored | arguments)).replace(
-                "$", r"\u0024"
-            )  # The broker fills in $(run.time).
+            # The broker fills in $(run.time).
+            return str(json.dumps(stored | arguments)).replace("$", r"\u0024")
     return None
 
 

@@ -208,9 +208,8 @@ class PodVolumes:
 
     async def _create_if_missing(self, directory: _Directory, relative: str) -> int:
         """Create a directory at a path in a volume if nothing is there, and return the path's file type."""
-        if (
-            directory.api_path is None
-        ):  # The user supplied this directory, so it is on this machine.
+        # The user supplied this directory, so it is on this machine.
+        if directory.api_path is None:
             path = Path(directory.source, relative)
             if not (path.is_symlink() or path.exists()):  # noqa: ASYNC240 - these calls are brief
                 path.mkdir()  # noqa: ASYNC240

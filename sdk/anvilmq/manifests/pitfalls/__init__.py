@@ -14,9 +14,8 @@ from anvilmq.manifests.pitfalls import image_versions, literals, skips
 def of_template(spec: Mapping[str, Any]) -> list[str]:
     """Return the warnings for the spec of a valid FlowTemplate. Each starts with the path of a field."""
     parsed = msgspec.convert(spec, specs.TemplateSpec)
-    reference_plan = pod_references.plan(
-        parsed
-    )  # This decides which references in the pods are replaced.
+    # This decides which references in the pods are replaced.
+    reference_plan = pod_references.plan(parsed)
     pod_references_by_step = reference_plan.reserved
     warnings = [
         *skips.warnings(parsed, pod_references_by_step),

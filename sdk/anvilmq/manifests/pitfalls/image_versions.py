@@ -30,11 +30,10 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
         if step.job is None or step.job.pod is None:
             continue
         pod = pod_defaults.merge(step.job.pod, spec.pod_defaults)
-        # A slot is a string in the pod that may contain references.
-        for slot in pod_references.slots(pod, spec.allowed_names):
-            if allowed_names.list_for(slot.path) != "images" or not slot.references:
+        for string in pod_references.strings_in(pod, spec.allowed_names):
+            if allowed_names.list_for(string.path) != "images" or not string.references:
                 continue
-            tagged = pod_references.TAGGED_IMAGE.fullmatch(slot.text)
+            tagged = pod_references.TAGGED_IMAGE.fullmatch(string.text)
             if tagged is None:
                 # The repository is not fixed, so the runner checks the whole image against the
                 # list.
@@ -43,7 +42,7 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
             repository = tagged[1]
             if not _allows_every_version(repository, entries):
                 yield (
-                    f"{field}.job.pod{slot.field}: allowedNames.images does not apply to a reference in only the tag "
+                    f"{field}.job.pod{string.field}: allowedNames.images does not apply to a reference in only the tag "
                     f"or digest, so a run can choose any version of {repository}; to limit the version, {_REAL_LIMIT}"
                 )
     if list_is_enforced:

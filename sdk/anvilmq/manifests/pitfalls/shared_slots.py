@@ -1,4 +1,7 @@
-"""Warns of a template that runs a nested one with its own concurrency slot, which can never start (rule 9.14)."""
+"""Warns of a nested template that can never start (rule 9.14).
+
+That happens if it needs the same concurrency slot that the outer template is holding.
+"""
 
 from __future__ import annotations
 

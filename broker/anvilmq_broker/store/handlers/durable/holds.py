@@ -29,9 +29,8 @@ def record(tx: Transaction, jobs: Sequence[Job], reason: str) -> dict[int, int]:
     failures.reset_time_limits(tx, [job for job in jobs if job.compensating])
     for job in jobs:
         if not job.on_hold:
-            tx.db.run(
-                "clear_blocked", job.number
-            )  # An earlier hold that has ended must not lengthen this one.
+            # An earlier hold that has ended must not lengthen this one.
+            tx.db.run("clear_blocked", job.number)
     rows = tx.db.run_each("hold_jobs", [job.number for job in jobs], reason, tx.now_ms)
     return {
         number: round(

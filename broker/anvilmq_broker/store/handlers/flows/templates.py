@@ -57,9 +57,8 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
     decision = template.upsert(stored, command, tx.now_ms)
     if isinstance(decision, Rejection):
         return decision
-    has_changed = (
-        decision.after is not stored
-    )  # `upsert` returns the same object if there is nothing to change.
+    # `upsert` returns the same object if there is nothing to change.
+    has_changed = decision.after is not stored
     if has_changed and not command.dry_run:
         if stored is not None:
             # Unfinished runs that are pinned to the old revision still need a copy of it.

@@ -136,9 +136,8 @@ class Expander:
         `revisions` has the revision that the run is pinned to, by template name. Other templates
         use their current one.
         """
-        call = graph.step_of(
-            node
-        ).template  # The template's name, with the run's time zone and permitted queues.
+        # The template's name, with the run's time zone and permitted queues.
+        call = graph.step_of(node).template
         limits = self._tx.limits
         assert call is not None
         assert job.flow is not None

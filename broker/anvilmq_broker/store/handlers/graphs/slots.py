@@ -41,9 +41,8 @@ def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejectio
 
 def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
     """Request a slot for a graph, and return whether it may start now. If not, it keeps its place in line."""
-    held = tx.db.scalar(
-        "holds_slot", job.number
-    )  # None if the graph neither holds a slot nor is in line.
+    # None if the graph neither holds a slot nor is in line.
+    held = tx.db.scalar("holds_slot", job.number)
     if held is not None:
         return bool(held)
     limits = CurrentLimits(tx.db)
@@ -148,9 +147,8 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
         for slot in dict.fromkeys(waiters.values()):
             granted |= _grant(tx, slot, limits)
             if len(granted) >= _GRANTS_PER_REVIEW:
-                next_after = (
-                    task.after
-                )  # The next task repeats this page, to reach its remaining lines.
+                # The next task repeats this page, to reach its remaining lines.
+                next_after = task.after
                 break
         tx.staged.graph_nodes |= granted
     if next_after is not None:

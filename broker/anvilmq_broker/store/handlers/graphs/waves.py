@@ -63,9 +63,8 @@ def _needs_step_outcomes(job: Job, step: Step) -> bool:
     if step.kind not in _OWNERS:
         return False
     is_unstarted = bool(job.graph_flags & UNRESOLVED)
-    unfinished_steps = (
-        job.pending - 1
-    )  # `pending` has one extra count, so that only the broker can finish the graph.
+    # `pending` has one extra count, so that only the broker can finish the graph.
+    unfinished_steps = job.pending - 1
     return is_unstarted or unfinished_steps <= step.cleanup_steps
 
 
@@ -230,9 +229,8 @@ class Wave:
         now = self._tx.now_ms
         step = graph.step_of(node)
         dependencies = self._dependencies[job.number]
-        is_running_graph = (
-            step.kind in _OWNERS and not job.graph_flags & UNRESOLVED
-        )  # Starting clears the flag.
+        # Starting clears the flag.
+        is_running_graph = step.kind in _OWNERS and not job.graph_flags & UNRESOLVED
         if is_running_graph:
             return self._plan_owner(job, step)
         if job.is_stopping:

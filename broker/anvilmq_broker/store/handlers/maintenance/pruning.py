@@ -166,9 +166,8 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     """
     deleted: list[int] = []
     needed: list[int] = []
-    remembered: list[
-        int
-    ] = []  # Deleted jobs whose custom IDs or results are copied for the event log.
+    # Deleted jobs whose custom IDs or results are copied for the event log.
+    remembered: list[int] = []
     # `is_needed` does not cover the parent jobs inside a nested run that holds a concurrency slot.
     # They must stay too, because the run finds its unfinished jobs through them.
     in_slots: set[int] = set()

@@ -350,10 +350,11 @@ def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
 
 
 def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Cancel the selected jobs, and all descendants of those that are jobless (rule 9.8).
+    """Cancel the selected jobs, and the steps of any graphs and loops among them (rule 9.8).
 
-    A jobless node is one that no worker runs, such as a graph or a loop. Its descendants would
-    wait forever without it, so it is skipped if the caller may not access all of their queues.
+    Graphs and loops are `is_jobless`, because no worker runs them. Their steps must be cancelled
+    with them, or they would wait forever. A graph or loop is therefore skipped if the caller lacks
+    permission for the queue of any of its steps.
     """
     trees, cursor = selection.load_subtrees(tx)
     # Reuse the check for deletions. `force=True` turns off all of it except for queue access.

@@ -102,9 +102,8 @@ def cancel_all(
     signalled = 0
     interrupts: list[Effect] = []
     spared: set[int] = set()  # Clean-up steps and their descendants, which keep running.
-    waiting: dict[
-        int, int
-    ] = {}  # The time limit of each node that must wait for clean-up before it ends.
+    # The time limit of each node that must wait for clean-up before it ends.
+    waiting: dict[int, int] = {}
     if not force:
         spared, waiting = _spare_cleanup(tx, jobs, target, timed_out=timed_out)
     for job in jobs:
@@ -155,8 +154,9 @@ def _spare_cleanup(
 ) -> tuple[set[int], dict[int, int]]:
     """Decide which jobs a cancellation spares, and which graphs and loops must wait to end.
 
-    Clean-up steps and their descendants are spared, and keep running. A graph or loop waits if it
-    contains such a step, or if an outer graph's clean-up must not start until its children stop.
+    Clean-up steps and their descendants are spared, and keep running. A graph or loop must wait
+    if it contains such a step. It must also wait for its running steps if an outer graph has
+    clean-up, because ending at once would let that clean-up start beside them.
 
     Args:
         jobs: The jobs being cancelled, with parents before their children.
@@ -187,13 +187,13 @@ def _spare_cleanup(
         spared, waiting = cleanup.spare(started, parents, target, flows_with_cleanup)
     limits = {number: step.cleanup_limit_ms for number, step in steps.items() if number in waiting}
     has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared)
-    if timed_out and limits.get(target) == 0 and not has_own_cleanup:
+    target_waits_without_limit = limits.get(target) == 0
+    if timed_out and target_waits_without_limit and not has_own_cleanup:
         # The target waits only so that an outer graph's clean-up starts after the target's steps
         # have stopped. Without a limit, a step that never stops would keep it waiting forever, so
         # it uses the longest limit in its flow.
-        flow = min(
-            flows_with_cleanup
-        )  # The jobs are the target and its descendants, so there is only one flow.
+        # The jobs are the target and its descendants, so there is only one flow.
+        flow = min(flows_with_cleanup)
         infos = graph_rows.infos(tx.db, flow).values()
         limits[target] = max(info.cleanup_limit_ms for _, info in infos)
     return spared, limits

@@ -77,16 +77,14 @@ class StoredGraph:
             nodes = flows.nodes_of(tx, root)
         self.jobs = {job.number: job for job in nodes}
         self._db = tx.db
-        self._marked_done: set[int] = (
-            set()
-        )  # The steps that the retry marks as done instead of running.
+        # The steps that the retry marks as done instead of running.
+        self._marked_done: set[int] = set()
         self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
         self._children: defaultdict[int, list[int]] = defaultdict(list)
         for child, parent in self._parents.items():
             self._children[parent].append(child)
-        self._step_infos: dict[
-            int, StepInfo
-        ] = {}  # Summaries of the nodes that have a stored step definition.
+        # Summaries of the nodes that have a stored step definition.
+        self._step_infos: dict[int, StepInfo] = {}
         self._step_names: dict[int, str] = {}
         # By graph, the job number of each step name.
         self._steps: defaultdict[int, dict[str, int]] = defaultdict(dict)

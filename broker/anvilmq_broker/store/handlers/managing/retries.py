@@ -236,9 +236,8 @@ def _requeue(
     # Discard the failures that durable handlers have saved. This also returns the child jobs that
     # they called.
     called = failures.reset(tx, jobs)
-    pins.unpin(
-        tx, sorted(job.number for job in jobs)
-    )  # A pin exempts a finished job from retention.
+    # A pin exempts a finished job from retention.
+    pins.unpin(tx, sorted(job.number for job in jobs))
     changes = saving.ChangeBuffer(tx, jobs)
     pending = _wait_for_children(tx, jobs, called, changes)
     for job in jobs:

@@ -96,11 +96,12 @@ class Completions:
             if event_group is None:
                 event_group = event_groups[event_key] = (queue, [])
             _, jobs = event_group
+            # The event log takes a flat list with three values per job.
             jobs += (
                 number,
                 created,
                 running.attempt,
-            )  # The event log takes a flat list with three values per job.
+            )
             done = by_name.get((queue.name, name))
             if done is None:
                 done = by_name[queue.name, name] = []
