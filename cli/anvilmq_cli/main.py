@@ -52,9 +52,8 @@ _COMMON_LEADING_OPTIONS: Final = frozenset(
 """Options with a value that often precede the command, as in `kubectl anvilmq -n shop job list`."""
 
 # The base class of usage errors has a different name in each range of Typer versions.
-_UsageError: Final[type[Exception]] = [
-    base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")
-][-1]
+_ERROR_CLASSES = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")]
+_UsageError: Final[type[Exception]] = _ERROR_CLASSES[-1]
 
 
 def main() -> NoReturn:

@@ -51,10 +51,13 @@ class Source:
         self.digest = digest.hexdigest()
         self.count = sum(1 for _ in self.lines())
         first = next((line.text for line in self.lines()), b"")
-        self.is_ambiguous = first.startswith(b"[") and self.count == 1 and not prefer_array
-        if first.startswith(b"[") and (
-            prefer_array if self.count == 1 else not first.endswith(b"]")
-        ):
+        opens_array = first.startswith(b"[")
+        self.is_ambiguous = opens_array and self.count == 1 and not prefer_array
+        if self.count == 1:
+            is_array = opens_array and prefer_array
+        else:
+            is_array = opens_array and not first.endswith(b"]")
+        if is_array:
             self._elements = self._read_array()
             self.count = len(self._elements)
 

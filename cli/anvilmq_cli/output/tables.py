@@ -71,12 +71,11 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     """Pad cells so that the columns line up. Empty cells become dashes."""
     filled = [[cell or "-" for cell in row] for row in rows]
     widths = [max(map(width, column)) for column in zip(*filled, strict=True)]
-    return [
-        _GAP.join(
-            cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)
-        ).rstrip()
-        for row in filled
-    ]
+    lines = []
+    for row in filled:
+        padded = [cell + " " * (size - width(cell)) for cell, size in zip(row, widths, strict=True)]
+        lines.append(_GAP.join(padded).rstrip())
+    return lines
 
 
 def one_line(text: str) -> str:

@@ -52,28 +52,26 @@ class Kubectl:
         result = subprocess.run(
             command, stdout=subprocess.PIPE, stderr=stderr, encoding="utf-8", check=False
         )
-        if result.returncode and not (
-            optional and any(text in result.stderr for text in _UNAVAILABLE)
-        ):
-            detail = " ".join((result.stderr or "check your context and permissions").split())
-            raise exits.CommandExit(
-                exits.UNREACHABLE, f"error: kubectl cannot read {resource}: {detail}"
-            )
+        if result.returncode:
+            treat_as_missing = optional and any(text in result.stderr for text in _UNAVAILABLE)
+            if not treat_as_missing:
+                detail = " ".join((result.stderr or "check your context and permissions").split())
+                raise exits.CommandExit(
+                    exits.UNREACHABLE, f"error: kubectl cannot read {resource}: {detail}"
+                )
         return dict(json.loads(result.stdout or "{}"))
 
     def can(self, verb: str, resource: str, *flags: str) -> bool:
         """Return whether the user has a permission."""
         command = self._command("auth", "can-i", verb, resource, *flags)
-        return subprocess.run(
-            command, capture_output=True, encoding="utf-8", check=False
-        ).stdout.startswith("yes")
+        result = subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
+        return result.stdout.startswith("yes")
 
     def is_denied(self, verb: str, resource: str) -> bool:
         """Return whether the user is known to lack a permission. Unlike `can`, this shows kubectl's prompts."""
         command = self._command("auth", "can-i", verb, resource)
-        return subprocess.run(
-            command, stdout=subprocess.PIPE, encoding="utf-8", check=False
-        ).stdout.startswith("no")
+        result = subprocess.run(command, stdout=subprocess.PIPE, encoding="utf-8", check=False)
+        return result.stdout.startswith("no")
 
     def user(self) -> str:
         """Return the user's name in the cluster, or an empty string if the cluster does not say."""

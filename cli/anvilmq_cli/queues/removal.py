@@ -115,10 +115,11 @@ async def obliterate(
         if dry_run:
             cli.terminal.note(f"{contents} would be removed")
             return exits.SUCCESS
-        if (
-            confirm
-            or cli.terminal.ask(f"Remove {contents}?", "Type its name:", f"--confirm {queue}")
-        ) != queue:
+        if not confirm:
+            confirm = cli.terminal.ask(
+                f"Remove {contents}?", "Type its name:", f"--confirm {queue}"
+            )
+        if confirm != queue:
             raise exits.CommandExit(exits.FAILED, "nothing was removed")
         await report.run(admin, request, count)
     return report.finish()
