@@ -306,9 +306,8 @@ async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
             f"a running job is blocked: {queue.queue}",
             f"Its worker reports {cause}",
         )
-    for queue in [queue for queue in queues if "group_held" in conditions[queue.queue]][
-        :_MAX_NAMES
-    ]:
+    with_held_groups = [queue for queue in queues if "group_held" in conditions[queue.queue]]
+    for queue in with_held_groups[:_MAX_NAMES]:
         wait = queue.group_wait
         detail = f"jobs have waited {time_text.short(wait.age_ms)} behind job {wait.holder_job_id} in group {wait.group_id!r}"
         yield Finding(

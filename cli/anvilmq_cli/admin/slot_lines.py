@@ -41,9 +41,8 @@ class SlotLines:
 
     async def _examine(self, template: str) -> AsyncIterator[Problem]:
         """Yield a problem for runs that the limit does not count, for a long wait for slots, and for a deadlock."""
-        runs = (
-            await self._admin.get_flow_template(GetFlowTemplateRequest(name=template))
-        ).template.runs
+        response = await self._admin.get_flow_template(GetFlowTemplateRequest(name=template))
+        runs = response.template.runs
         if runs.uncounted:
             yield Problem(
                 f"{template}: {job_reasons.uncounted_runs(runs.uncounted)}",

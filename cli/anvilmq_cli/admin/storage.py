@@ -241,9 +241,8 @@ async def compact(
             if error.reason != "MAINTENANCE_REQUIRED":
                 raise
             info = await admin.get_storage_info(pb.GetStorageInfoRequest(skip_counts=True))
-            if not yes and not cli.terminal.confirm(
-                f"Pause the broker to reclaim {_mib(info.reclaimable_bytes)}?"
-            ):
+            question = f"Pause the broker to reclaim {_mib(info.reclaimable_bytes)}?"
+            if not yes and not cli.terminal.confirm(question):
                 raise exits.CommandExit(exits.FAILED, "nothing was changed") from None
             try:
                 await admin.set_maintenance(

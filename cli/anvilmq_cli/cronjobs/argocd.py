@@ -88,9 +88,9 @@ def _manifest_files(terminal: Terminal, settings: Settings) -> Iterator[tuple[st
 
 def _is_manifest_file(path: Path, data: bytes) -> bool:
     """Return False for a YAML file that Argo CD ignores, because it neither starts with a manifest nor resembles one."""
-    if path.suffix == ".json" or all(
-        key in data for key in (b"apiVersion:", b"kind:", b"metadata:")
-    ):
+    if path.suffix == ".json":
+        return True
+    if all(key in data for key in (b"apiVersion:", b"kind:", b"metadata:")):
         return True
     try:
         return any("kind" in document for document in cronjob_files.parse(data, str(path), [])[:1])

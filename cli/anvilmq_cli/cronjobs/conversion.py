@@ -238,9 +238,8 @@ class Conversion:
         template["maxAttempts"] = retries + 1
         if retries:
             template["backoff"] = dict(_BACKOFF)
-        if (ttl_s := self._job.ttl_seconds_after_finished) is not None and not (
-            self._options.pool or self._options.history
-        ):
+        ttl_s = self._job.ttl_seconds_after_finished
+        if ttl_s is not None and not (self._options.pool or self._options.history):
             template["ttlSecondsAfterFinished"] = min(ttl_s, _MAX_SECONDS)
         keeps_state = any(
             "emptyDir" in volume or "ephemeral" in volume for volume in self._pod.volumes

@@ -174,9 +174,9 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
         for position, document in enumerate(_with_template_objects(parsed, file_name), start=1):
             if not is_cronjob(document):
                 kind = str(document.get("kind") or "without a kind")
-                result.other_kinds[
-                    f"{kind} of {document.get('apiVersion')}" if kind == "CronJob" else kind
-                ] += 1
+                if kind == "CronJob":
+                    kind = f"{kind} of {document.get('apiVersion')}"
+                result.other_kinds[kind] += 1
                 continue
             where = f"{file_name}: {qualified_name(document) or f'document {position}'}"
             try:
@@ -209,9 +209,11 @@ def _with_template_objects(
         for item in document["objects"]:
             if not isinstance(item, dict):
                 continue
-            if is_cronjob(item) and any(
-                f"${{{name}}}" in str(item) or f"${{{{{name}}}}}" in str(item) for name in names
-            ):
+            if not is_cronjob(item):
+                yield item
+                continue
+            text = str(item)
+            if any(f"${{{name}}}" in text or f"${{{{{name}}}}}" in text for name in names):
                 message = "a CronJob in this OpenShift Template uses parameters; import the output of `oc process -f`"
                 raise UsageError("", f"{file_name}: {message}")
             yield item

@@ -78,9 +78,8 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
             f"applying this replaces every handler of an existing WorkerPool {options.pool}, and "
             f"at most {MAX_OVERLAPPING_RUNS} runs of each CronJob can overlap"
         )
-    if without_zone := sum(
-        "timeZone" not in conversion.scheduler["spec"] for conversion in conversions
-    ):
+    without_zone = sum("timeZone" not in conversion.scheduler["spec"] for conversion in conversions)
+    if without_zone:
         terminal.note(
             f"no time zone is set in {without_zone} of the CronJobs, so UTC applies; "
             "use --time-zone if the cluster's control plane has another zone"

@@ -97,10 +97,9 @@ class _Converter:
         try:
             self._check_included(manifest, name)
             source = cronjob_files.to_source(where, manifest)
+            pod = source.cronjob.spec.job_template.spec.template.spec
             # Helm can drop such a field from a CronJob, which then works.
-            for problem in cronjob_files.misplaced_fields(
-                source.cronjob.spec.job_template.spec.template.spec
-            ):
+            for problem in cronjob_files.misplaced_fields(pod):
                 raise Unsupported(problem)
             conversion = Conversion(source, self._options)
             warnings = [

@@ -43,9 +43,8 @@ def to_tree(document: Any) -> FlowNode:
             "concurrency: not supported by `flow add`; use `flow template apply` and then `flow run`"
         )
     graph = template.root.graph
-    if template.update_policy == UPDATE_POLICY_NEW_RUNS and any(
-        step.template.name for step in (*graph.steps, *graph.finally_steps)
-    ):
+    uses_templates = any(step.template.name for step in (*graph.steps, *graph.finally_steps))
+    if template.update_policy == UPDATE_POLICY_NEW_RUNS and uses_templates:
         raise ManifestError(
             "updatePolicy: not supported by `flow add`; use `flow template apply` and then `flow run`"
         )

@@ -137,9 +137,10 @@ def _details(step: FlowStep, finished: set[tuple[str, ...]], now_ms: int) -> str
         facts.append(
             f"{flow_steps.describe_decision(decision)} at {time_text.iso(decision.decided_at_ms // 1_000 * 1_000)}"
         )
-    if step.phase == "pending" and (
-        waiting := [name for name in step.after if (*step.parents, name) not in finished]
-    ):
+    waiting: list[str] = []
+    if step.phase == "pending":
+        waiting = [name for name in step.after if (*step.parents, name) not in finished]
+    if waiting:
         facts.append(
             f"waiting for {waiting[0]}"
             + (f" and {len(waiting) - 1} more" if len(waiting) > 1 else "")

@@ -34,9 +34,8 @@ async def logs(
     from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 
     async with cli.admin() as admin:
-        root = (
-            await admin.get_flow(GetFlowRequest(job_id=flow_id, from_root=True, depth=1))
-        ).root.job
+        response = await admin.get_flow(GetFlowRequest(job_id=flow_id, from_root=True, depth=1))
+        root = response.root.job
         printer = LogPrinter(cli, admin, root.job_id, only_failed=failed)
         await printer.print_new_lines()
         if follow:
@@ -107,10 +106,9 @@ class LogPrinter:
         from anvilmq_cli.output import job_views
 
         cli = self._cli
+        reader = self._readers.setdefault(job.job_id, LogReader(self._admin, job.job_id))
         try:
-            lines = await self._readers.setdefault(
-                job.job_id, LogReader(self._admin, job.job_id)
-            ).read()
+            lines = await reader.read()
         except errors.JobNotFound:
             return  # Retention or a retry has just deleted it.
         for line in lines:

@@ -55,9 +55,11 @@ async def steps(
         response = await step_lookup.fetch(admin, flow_id)
     if cli.printer.format == "name":
         root = response.root
-        for step in (
-            flow_steps.outline(root, fold=False) if unfolded else flow_steps.in_running_order(root)
-        ):
+        if unfolded:
+            listed = list(flow_steps.outline(root, fold=False))
+        else:
+            listed = flow_steps.in_running_order(root)
+        for step in listed:
             cli.terminal.out(step.job.job_id)
         return
     flow_watching.print_tree(cli, response, fold=not unfolded, as_steps=True)

@@ -282,9 +282,9 @@ def _to_sdk_option(name: str, flag: str, value: Any) -> tuple[str, Any]:
         case "group_id":
             return name, values.group_id(value)
         case "order_key":
-            return name, int(value) if re.fullmatch(
-                r"-?[0-9]{1,19}", value
-            ) else times.timestamp_ms(flag, value)
+            if re.fullmatch(r"-?[0-9]{1,19}", value):
+                return name, int(value)
+            return name, times.timestamp_ms(flag, value)
         case "backoff":
             return name, _backoff(flag, value)
         case _:

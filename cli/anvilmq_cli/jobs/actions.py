@@ -309,9 +309,9 @@ class ActionRunner:
         # DeleteJobs rejects a filter for active jobs without `force`, whereas this command reports
         # them as skipped.
         skips_active = isinstance(request, DeleteJobsRequest) and not request.force
-        if self._cli.printer.format is Format.NAME or (
-            skips_active and types.JOB_STATE_ACTIVE in request.filter.states
-        ):
+        if self._cli.printer.format is Format.NAME:
+            return None
+        if skips_active and types.JOB_STATE_ACTIVE in request.filter.states:
             return None
         try:
             return await count_matches(self._cli, self._admin, request)
@@ -320,14 +320,13 @@ class ActionRunner:
 
     async def _one_by_one(self, job_filter: JobFilter, *, ask: bool, dry_run: bool) -> int:
         first = await self._admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=1))
-        if not self._confirm(
-            first.total, ask=ask, dry_run=dry_run, is_capped=first.total_is_capped
-        ):
+        is_capped = first.total_is_capped
+        if not self._confirm(first.total, ask=ask, dry_run=dry_run, is_capped=is_capped):
             return exits.SUCCESS
         # Paging from newest to oldest terminates even while jobs are being added. It also lists
         # children before their parents.
         request = ListJobsRequest(filter=job_filter)
-        with self._report.progress(None if first.total_is_capped else first.total) as progress:
+        with self._report.progress(None if is_capped else first.total) as progress:
             async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None):
                 for batch in (
                     _children_first_batches(page.jobs)
