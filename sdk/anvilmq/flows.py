@@ -171,9 +171,8 @@ class FlowHandle(Generic[R]):
     def approve_sync(self, step: str, value: object = True) -> Decision:
         """Blocking version of `approve`, for code that is not running in an event loop."""
         forbid_on_loop("approve")
-        return self._client.run(
-            approvals.decide, self.id, step, approvals.approving(value)
-        ).result()
+        request = approvals.approving(value)
+        return self._client.run(approvals.decide, self.id, step, request).result()
 
     async def reject(self, step: str, reason: str = "") -> Decision:
         """Reject a signal step by name, even before it starts. See `Approval.reject`."""
@@ -184,9 +183,8 @@ class FlowHandle(Generic[R]):
     def reject_sync(self, step: str, reason: str = "") -> Decision:
         """Blocking version of `reject`, for code that is not running in an event loop."""
         forbid_on_loop("reject")
-        return self._client.run(
-            approvals.decide, self.id, step, pb.DecideApprovalRequest(reject_reason=reason)
-        ).result()
+        request = pb.DecideApprovalRequest(reject_reason=reason)
+        return self._client.run(approvals.decide, self.id, step, request).result()
 
     async def tree(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
         """Return a snapshot of the flow's jobs.

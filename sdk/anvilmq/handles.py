@@ -270,9 +270,8 @@ class Handle(Generic[R]):
     def signal_sync(self, name: str, value: object = True) -> SentSignal:
         """Blocking version of `signal`, for code that is not running in an event loop."""
         forbid_on_loop("signal")
-        return send_signal(
-            self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value
-        ).result()
+        request = job_service_pb2.SignalJobRequest(job_id=self.id, name=name)
+        return send_signal(self._ref.app, request, value).result()
 
     async def send(
         self, name: str, value: object = True, *, message_id: str | None = None
@@ -287,9 +286,8 @@ class Handle(Generic[R]):
     ) -> SentSignal:
         """Blocking version of `send`, for code that is not running in an event loop."""
         forbid_on_loop("send")
-        return send_signal(
-            self._ref.app, message_request(name, message_id, job_id=self.id), value
-        ).result()
+        request = message_request(name, message_id, job_id=self.id)
+        return send_signal(self._ref.app, request, value).result()
 
     async def result(self, *, timeout: Duration | None = None) -> R:
         """Wait for the job to finish. The wait continues through broker outages.

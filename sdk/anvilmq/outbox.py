@@ -137,9 +137,8 @@ def encode(spec: Spec[Any]) -> dict[str, Any]:
         )
     for relay in getattr(spec.ref.app, "relays", ()):
         relay._expect_relay()  # noqa: SLF001
-    lane = hashlib.sha256(
-        f"{job.queue}/{job.group_id}".encode() if job.group_id else uuid.uuid4().bytes
-    ).hexdigest()
+    lane_key = f"{job.queue}/{job.group_id}".encode() if job.group_id else uuid.uuid4().bytes
+    lane = hashlib.sha256(lane_key).hexdigest()
     stamp = _STAMP.pack(_STAMP_TAG, current_ms(spec.ref.app))
     return {
         "queue": job.queue,

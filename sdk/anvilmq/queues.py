@@ -180,9 +180,8 @@ class Queue(BulkActions):
     def pause_sync(self, reason: str = "") -> None:
         """Blocking version of `pause`, for code that is not running in an event loop."""
         forbid_on_loop("pause")
-        self._app.client.call(
-            pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason)
-        ).result()
+        request = pb.PauseQueueRequest(queue=self.name, reason=reason)
+        self._app.client.call(pb.PauseQueueResponse, request).result()
 
     async def resume(self) -> None:
         """Start delivering jobs again.
@@ -195,9 +194,8 @@ class Queue(BulkActions):
     def resume_sync(self) -> None:
         """Blocking version of `resume`, for code that is not running in an event loop."""
         forbid_on_loop("resume")
-        self._app.client.call(
-            pb.ResumeQueueResponse, pb.ResumeQueueRequest(queue=self.name)
-        ).result()
+        request = pb.ResumeQueueRequest(queue=self.name)
+        self._app.client.call(pb.ResumeQueueResponse, request).result()
 
     async def rate_limit_for(self, duration: Duration) -> datetime | None:
         """Stop delivering jobs for a while, for example after an API responds with HTTP 429.

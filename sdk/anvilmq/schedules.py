@@ -317,9 +317,8 @@ async def backfill(
     except (TypeError, ValueError) as error:
         raise option_values.option_error("parallel", error) from error
     runner = backfilling.Backfill(name, parallel, options.get("run_key") or "")
-    scheduler = (
-        await client.call(pb.GetSchedulerResponse, pb.GetSchedulerRequest(name=name))
-    ).scheduler
+    response = await client.call(pb.GetSchedulerResponse, pb.GetSchedulerRequest(name=name))
+    scheduler = response.scheduler
     fetch_preview = partial(client.call, pb.PreviewScheduleResponse)
     planned = await backfilling.plan(
         fetch_preview, scheduler.spec.schedule, start, end, client.clock.now_ms()

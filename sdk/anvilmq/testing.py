@@ -510,13 +510,9 @@ class Env:
 
     async def _is_waiting(self, job: JobDef[Any, Any]) -> bool:
         filter_ = wire.JobFilter(queue=job.queue, name=job.name, states=[types.JOB_STATE_WAITING])
-        return bool(
-            (
-                await Admin(Loopback(self._broker)).list_jobs(
-                    wire.ListJobsRequest(filter=filter_, page_size=1)
-                )
-            ).jobs
-        )
+        request = wire.ListJobsRequest(filter=filter_, page_size=1)
+        response = await Admin(Loopback(self._broker)).list_jobs(request)
+        return bool(response.jobs)
 
     async def _wait_idle(self, waits: HandlerWaits) -> None:
         """Wait until no handler is running that could finish without help from the test.

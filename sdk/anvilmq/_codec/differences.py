@@ -68,9 +68,8 @@ def find(sent: Any, received: Any, path: str = "$") -> Iterator[Difference]:
             yield from find(
                 item, items[index] if index < len(items) else _MISSING, f"{path}[{index}]"
             )
-    elif type(sent) is not type(received) or is_equal(
-        sent, sent
-    ):  # A NaN that was preserved is not a change.
+    elif type(sent) is not type(received) or is_equal(sent, sent):
+        # A NaN that was preserved is not a change.
         yield _changed(Kind.VALUE, path, sent, received)
 
 

@@ -218,9 +218,8 @@ def _wakers(tasks: Iterable[Task]) -> dict[Any, list[Task]]:
     for task in tasks:
         futures: list[Any] = [task]
         for future in futures:
-            for woken in _futures_in(
-                [callback for callback, _ in callbacks_of(future)], _CALLBACK_DEPTH
-            ):
+            callbacks = [callback for callback, _ in callbacks_of(future)]
+            for woken in _futures_in(callbacks, _CALLBACK_DEPTH):
                 if woken not in futures and not isinstance(woken, asyncio.Task):
                     futures.append(woken)
                     wakers[woken].append(task)

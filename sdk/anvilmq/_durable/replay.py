@@ -173,9 +173,10 @@ class Replay:
     def check_reached(self) -> None:
         """Hold the job unless the run has reached the patches and work that must precede anything new."""
         history = self.history
-        if reason := history.missing_patch() or (
-            history.is_strict and self.is_ordered and self._missing_work
-        ):
+        reason = history.missing_patch()
+        if not reason and history.is_strict and self.is_ordered:
+            reason = self._missing_work
+        if reason:
             self.hold(reason)
 
     @property
@@ -434,14 +435,13 @@ class Replay:
         if self._pauses or self._continue_in_order():
             return
         survey = self._survey()
-        if any(self._keeps_waiting_for(busy, loop.time()) for busy in survey.busy) or _wake(
-            self._catching_up
-        ):
+        if any(self._keeps_waiting_for(busy, loop.time()) for busy in survey.busy):
+            return
+        if _wake(self._catching_up):
             return
         if self._missing_work and any(busy.is_awaited for busy in survey.busy):
-            self.history.is_strict = (
-                False  # That branch may yet reach the work, for example once it has a lock.
-            )
+            # That branch may yet reach the work, for example once it has a lock.
+            self.history.is_strict = False
         # No branch can reach the next saved turn, because it was cancelled or the handler has
         # changed.
         turn = min((turn for turn in self._by_turn if turn in self._saved_turns), default=0)

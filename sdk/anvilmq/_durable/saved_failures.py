@@ -119,9 +119,8 @@ def _describe(error: Any, text: str) -> _Saved:
             and name in vars(error)
         ):
             saved.attributes[name], size = value, size + used
-        if (name not in saved.attributes or isinstance(value, enum.Enum)) and not name.startswith(
-            ("__", "_anvilmq")
-        ):
+        needs_part = name not in saved.attributes or isinstance(value, enum.Enum)
+        if needs_part and not name.startswith(("__", "_anvilmq")):
             parts_size += len(msgspec.json.encode(part := error_parts.save(name, value)))
             saved.parts[name] = part if parts_size <= _MAX_VALUE_BYTES else None
     if find_class("pydantic_core", "ValidationError", Exception) in bases:

@@ -345,9 +345,8 @@ class _Try(NamedTuple):
     async def _call_async(self) -> Any:
         if not inspect.isawaitable(value := self.call()):
             return value
-        if (
-            limit_s := min(filter(None, (self.timeout_s, self.compensation_left_s)), default=None)
-        ) is None:
+        limit_s = min(filter(None, (self.timeout_s, self.compensation_left_s)), default=None)
+        if limit_s is None:
             return await value
         try:
             async with asyncio.timeout(limit_s) as timer:

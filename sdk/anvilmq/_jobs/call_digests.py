@@ -67,9 +67,8 @@ def of_options(overrides: Mapping[str, Any]) -> bytes:
 def of_changes(spec: bytes, defaults: bytes) -> bytes:
     """Hash the fields in which an encoded job differs from its definition, for a job whose call is no longer known."""
     fields, usual = _flatten(spec), _flatten(defaults)
-    changed = {
-        name for name in {*fields, *usual} if fields.get(name) != usual.get(name)
-    } - _KEY_OPTIONS
+    differing = {name for name in {*fields, *usual} if fields.get(name) != usual.get(name)}
+    changed = differing - _KEY_OPTIONS
     return half(_encode_sorted({name: fields.get(name) for name in {*changed, "queue", "name"}}))
 
 

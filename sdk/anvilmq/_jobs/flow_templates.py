@@ -87,9 +87,8 @@ def _concurrency(concurrency: Concurrency) -> pb.TemplateConcurrency:
 async def store(client: Client, template: pb.FlowTemplate, *, dry_run: bool = False) -> bool:
     """Create or update a template, and return whether it changed."""
     request = pb.UpsertFlowTemplateRequest(template=template, dry_run=dry_run)
-    return (
-        await client.call(pb.UpsertFlowTemplateResponse, request)
-    ).outcome != types_pb2.UPSERT_OUTCOME_UNCHANGED
+    response = await client.call(pb.UpsertFlowTemplateResponse, request)
+    return response.outcome != types_pb2.UPSERT_OUTCOME_UNCHANGED
 
 
 async def find_queue(client: Client, root: types_pb2.FlowNode) -> str:

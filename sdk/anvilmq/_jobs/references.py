@@ -72,9 +72,8 @@ class Reference:
     def __getitem__(self, field: str | int) -> Reference:
         if not self._name.startswith(("steps.", "item", "flow.errors", "params.")):
             raise TypeError(f"{self!r} cannot be indexed. Only results, items and parameters can.")
-        if not (type(field) is int and field >= 0) and not (
-            isinstance(field, str) and _FIELD.fullmatch(field)
-        ):
+        is_index = type(field) is int and field >= 0
+        if not is_index and not (isinstance(field, str) and _FIELD.fullmatch(field)):
             raise ValueError(
                 f'a field must be an index from 0, or a name without . ( ) " or \\, got {field!r}'
             )

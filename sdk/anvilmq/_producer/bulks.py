@@ -80,9 +80,8 @@ class Lanes:
         deadline = self._clock.monotonic() + timeout_s
         if self._should_stream(lane, batch):
             frame = _build_request(job_service_pb2.AddJobStreamRequest, lane, batch, atomic=atomic)
-            if (
-                response := await self._try_stream(frame, min(timeout_s, BATCH_TIMEOUT_S) / 2)
-            ) is not None:
+            response = await self._try_stream(frame, min(timeout_s, BATCH_TIMEOUT_S) / 2)
+            if response is not None:
                 return response
         request = _build_request(job_service_pb2.AddJobBulkRequest, lane, batch, atomic=atomic)
         try:
@@ -117,11 +116,11 @@ class Lanes:
         # a whole.
         if response is None or any(response.job_ids):
             return response
-        if response.HasField("refused") and retry.is_transient(
-            error := errors.from_item_error(response.refused)
-        ):
-            remaining_s = max(0.0, deadline - self._clock.monotonic())
-            await self._clock.sleep(min(retry.delay_s(0.0, self._rng(), error), remaining_s))
+        if response.HasField("refused"):
+            error = errors.from_item_error(response.refused)
+            if retry.is_transient(error):
+                remaining_s = max(0.0, deadline - self._clock.monotonic())
+                await self._clock.sleep(min(retry.delay_s(0.0, self._rng(), error), remaining_s))
         return None
 
 

@@ -32,9 +32,8 @@ def resolve(resolutions: Iterable[Resolution]) -> None:
     by_loop: dict[asyncio.AbstractEventLoop | None, list[Resolution]] = {}
     for resolution in resolutions:
         waiter = resolution[0]
-        by_loop.setdefault(
-            waiter.get_loop() if isinstance(waiter, asyncio.Future) else None, []
-        ).append(resolution)
+        waiter_loop = waiter.get_loop() if isinstance(waiter, asyncio.Future) else None
+        by_loop.setdefault(waiter_loop, []).append(resolution)
     for loop, batch in by_loop.items():
         if loop is None or loop is threads.running_loop():
             _set_outcomes(batch)

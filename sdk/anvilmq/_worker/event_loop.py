@@ -27,9 +27,8 @@ def run_until_done(future: asyncio.Future[Any]) -> None:
         try:
             loop.run_forever()
         except (SystemExit, KeyboardInterrupt) as error:
-            if not any(
-                frame.f_code is _RUN_CALLBACK for frame, _ in traceback.walk_tb(error.__traceback__)
-            ):
+            frames = traceback.walk_tb(error.__traceback__)
+            if not any(frame.f_code is _RUN_CALLBACK for frame, _ in frames):
                 raise  # The application's own signal handler wants to exit.
             # The task has stored the exception too, so a handler that awaits it fails as usual.
             _log.warning(

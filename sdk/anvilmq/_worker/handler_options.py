@@ -65,9 +65,9 @@ class OptionCheck:
 
     def inspect(self, deliveries: Sequence[wire.Delivery]) -> None:
         for delivery in deliveries:
-            if delivery.scheduler and (
-                definition := self.unchecked.pop((delivery.queue, delivery.name), None)
-            ):
+            if not delivery.scheduler:
+                continue
+            if definition := self.unchecked.pop((delivery.queue, delivery.name), None):
                 self._tasks.append(asyncio.create_task(self._compare(definition, delivery)))
 
     def stop(self) -> None:
@@ -80,11 +80,8 @@ class OptionCheck:
         )
         remedy = f"Set these options in the job template of scheduler {delivery.scheduler!r}"
         try:
-            job = (
-                await self._client.call(
-                    jobs.GetJobResponse, jobs.GetJobRequest(job_id=delivery.job_id)
-                )
-            ).job
+            request = jobs.GetJobRequest(job_id=delivery.job_id)
+            job = (await self._client.call(jobs.GetJobResponse, request)).job
         except errors.AnvilError:
             # The token may lack the read scope, or the job may be gone. Compare only the options
             # sent with the job.

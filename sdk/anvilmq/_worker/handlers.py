@@ -95,11 +95,11 @@ class Handlers:
 
     def _start(self, attempts: Sequence[Attempt]) -> None:
         suspending = self._suspending
-        if suspending and (
-            separate := [attempt for attempt in attempts if attempt.definition in suspending]
-        ):
-            self._start_separately(separate)
-            attempts = [attempt for attempt in attempts if attempt.definition not in suspending]
+        if suspending:
+            separate = [attempt for attempt in attempts if attempt.definition in suspending]
+            if separate:
+                self._start_separately(separate)
+                attempts = [attempt for attempt in attempts if attempt.definition not in suspending]
         if attempts:
             self.loop.create_task(self._run(attempts, shared_task=True), context=self._context)
 
@@ -227,9 +227,8 @@ class Threads:
             self._busy += 1
             if self._busy > self._threads:
                 self._threads += 1
-                threading.Thread(
-                    target=self._serve, name=f"anvilmq-handler-{self._threads}", daemon=True
-                ).start()
+                name = f"anvilmq-handler-{self._threads}"
+                threading.Thread(target=self._serve, name=name, daemon=True).start()
         self._queue.put(attempt)
 
     def stop(self) -> None:

@@ -58,14 +58,15 @@ class HungHandlers:
                 self._hung.append(attempt)
                 self._report(attempt)
         for attempt in self._hung[: self._limit]:
+            if attempt in self._replaced:
+                continue
             # Do not free the slot while the event loop is blocked, because the next job could not
             # run either.
-            if attempt not in self._replaced and not (
-                attempt.definition.is_async and self._watchdog.is_blocked
-            ):
-                self._replaced.add(attempt)
-                if successor := attempt.slots.free(attempt, None):
-                    self._handlers.start([successor])
+            if attempt.definition.is_async and self._watchdog.is_blocked:
+                continue
+            self._replaced.add(attempt)
+            if successor := attempt.slots.free(attempt, None):
+                self._handlers.start([successor])
 
     def _report(self, attempt: Attempt) -> None:
         _log.error(

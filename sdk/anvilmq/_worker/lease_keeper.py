@@ -183,9 +183,8 @@ def main() -> None:
     # A process that a task has forked can keep the pipe open after the worker's death.
     while (state := _state(worker)) != "gone":
         now = time.monotonic()
-        due = [(token, lease) for token, lease in list(kept.items()) if lease.renew_at <= now][
-            :_MAX_RENEWALS
-        ]
+        all_due = [(token, lease) for token, lease in list(kept.items()) if lease.renew_at <= now]
+        due = all_due[:_MAX_RENEWALS]
         # A worker that a signal has stopped is not healthy, so its leases must expire.
         if not due or state == "stopped" or not _renew(client, due, kept):
             time.sleep(_TICK_S)

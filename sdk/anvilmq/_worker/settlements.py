@@ -70,9 +70,9 @@ def conclude(attempt: Attempt, replay: Replay, ending: AttemptResult) -> Routine
         yield from patches.abandon_after(attempt.run, ending.error)
     except asyncio.CancelledError as error:
         return from_exception(attempt, error)
-    if ending.settlement is None or (
-        attempt.cause is not None and isinstance(ending.error, asyncio.CancelledError)
-    ):
+    if ending.settlement is None:
+        return ending
+    if attempt.cause is not None and isinstance(ending.error, asyncio.CancelledError):
         return ending
     if _is_temporary(replay.abort_error):
         return _hold(
@@ -106,9 +106,9 @@ def _misfit(attempt: Attempt, replay: Replay, ending: AttemptResult) -> str:
     """Return why the run must not end like this, given the part of the job's history that it has not reached."""
     error = ending.error
     is_final = ending.is_final or (error is not None and replay.failures.caused(error))
-    if replay.cancel_calls_ms or (
-        isinstance(error, Exception) and not (is_final or replay.suspended)
-    ):
+    if replay.cancel_calls_ms:
+        return ""
+    if isinstance(error, Exception) and not (is_final or replay.suspended):
         return ""
     is_bug = isinstance(error, Exception) and not (
         replay.suspended or isinstance(error, outcomes.Outcome)
@@ -231,9 +231,8 @@ def replace_rejected(
     The lease is still valid, so the job would otherwise stall. Return None if the rejected
     settlement was itself a failure without a custom delay.
     """
-    if rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL and not rejected.settlement.HasField(
-        "retry_after_ms"
-    ):
+    was_failure = rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL
+    if was_failure and not rejected.settlement.HasField("retry_after_ms"):
         _log.error(
             "failure_refused: %s: %s",
             error.reason,

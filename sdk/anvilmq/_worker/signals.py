@@ -68,9 +68,8 @@ def on_shutdown_signal(callback: Callable[[], None]) -> Iterator[None]:
     def fall_back(_number: int, _frame: FrameType | None) -> None:
         # A job that calls `loop.add_signal_handler` replaces the wakeup socket, so the listener
         # misses the signal.
-        if (
-            current := signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
-        ) != writer.fileno():
+        current = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
+        if current != writer.fileno():
             signal.set_wakeup_fd(current)
             callback()
 

@@ -204,9 +204,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
 
     def _resolve(self, queue: str, name: str) -> JobDef[Any, Any] | None:
         """Supply a handler for a task that has not been imported yet. The handler imports it on its own thread."""
-        if (self.queues and queue not in self.queues) or not (
-            name == ANY_NAME or _is_in_installed_app(name)
-        ):
+        if self.queues and queue not in self.queues:
+            return None
+        if name != ANY_NAME and not _is_in_installed_app(name):
             return None
         definition = copy.copy(self._register(min(self.queues or ["default"]), ANY_NAME))
         definition.queue, definition.name = queue, name

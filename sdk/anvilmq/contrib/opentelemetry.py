@@ -113,9 +113,8 @@ class OpenTelemetryMiddleware(Middleware):
 
     def flush(self) -> None:
         # Only the SDK's provider buffers spans. The API's default provider has no such method.
-        if force_flush := getattr(
-            self._provider or trace.get_tracer_provider(), "force_flush", None
-        ):
+        provider = self._provider or trace.get_tracer_provider()
+        if force_flush := getattr(provider, "force_flush", None):
             force_flush()
 
     @contextlib.contextmanager

@@ -107,9 +107,8 @@ class _Table:
 
     def find_earlier(self, rows: Sequence[outbox.Row]) -> dict[str, tuple[int, int]]:
         other, ids = self._table.c, [row.id for row in rows]
-        query = sa.select(
-            other.lane, sa.func.min(other.id), sa.func.max(other.retry_at_ms)
-        ).group_by(other.lane)
+        query = sa.select(other.lane, sa.func.min(other.id), sa.func.max(other.retry_at_ms))
+        query = query.group_by(other.lane)
         query = query.where(
             other.id < max(ids), other.lane.in_({row.lane for row in rows}), other.id.not_in(ids)
         )

@@ -294,10 +294,10 @@ def detach(payload: str) -> tuple[str, dict[str, msgspec.Raw] | None]:
     if _NO_DATA in values and not members:
         return "", values
     member = _PREFIX + reserved.decode() + ("," if members else "")
+    if f"{{{member}" in payload:
+        return payload.replace(member, "", 1), values
     # The object has moved if someone has edited the job.
-    return payload.replace(member, "", 1) if f"{{{member}" in payload else msgspec.json.encode(
-        members
-    ).decode(), values
+    return msgspec.json.encode(members).decode(), values
 
 
 def _check_allowed_names(spec: specs.TemplateSpec) -> None:
@@ -364,9 +364,9 @@ def _inherited_skip(
     is_own = any(
         reference in string.references for string in strings_in(step.job.http or step.job.pod)
     )
-    if not is_own and (
-        step.run_if in ("Failed", "Finished") or any(step is one for one in spec.finally_steps)
-    ):
+    if is_own:
+        return
+    if step.run_if in ("Failed", "Finished") or any(step is one for one in spec.finally_steps):
         optional = reference.replace(
             f"steps.{parsed.step}.result", f"steps.{parsed.step}.result?", 1
         )

@@ -568,11 +568,11 @@ def _lookup(payload: str, path: list[str]) -> str:
     value = msgspec.Raw(payload)
     for name in path:
         children = msgspec.json.decode(value, type=dict[str, msgspec.Raw] | list[msgspec.Raw])
-        value = (
-            children
-            if isinstance(children, dict)
-            else {str(n): item for n, item in enumerate(children)}
-        )[name]
+        if isinstance(children, dict):
+            value = children[name]
+        else:
+            items_by_index = {str(n): item for n, item in enumerate(children)}
+            value = items_by_index[name]
     return _unquoted(value)
 
 

@@ -192,9 +192,8 @@ def _cause(error: Exception) -> str:
         return with_detail("the response is not valid HTTP", error.message)
     if isinstance(error, aiohttp.InvalidURL):
         return "the URL is not valid"
-    if isinstance(error, aiohttp.ClientConnectorError) and isinstance(
-        error.os_error, ConnectionRefusedError
-    ):
+    os_error = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else None
+    if isinstance(os_error, ConnectionRefusedError):
         return "connection refused"
     return str(error) or type(error).__name__
 

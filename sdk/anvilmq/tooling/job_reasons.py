@@ -100,9 +100,8 @@ def _describe_obstacle(job: types.Job, now_ms: int) -> str:
         return _blocked(wait)
     if wait.share_holder_job_ids:
         return explain_full_share(job)
-    message = _WAIT_MESSAGES.get(
-        wait.reason, proto_values.enum_label(types.WaitReason, wait.reason) or "reason unknown"
-    ).format(
+    fallback = proto_values.enum_label(types.WaitReason, wait.reason) or "reason unknown"
+    message = _WAIT_MESSAGES.get(wait.reason, fallback).format(
         job=wait.holder_job_id or "another job",
         worker=wait.holder_worker_id or "another worker",
         queue=job.queue,

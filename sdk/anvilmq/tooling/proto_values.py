@@ -89,9 +89,10 @@ def decode_payloads(message: Message, fields: dict[str, Any]) -> None:
                     del fields[field.name]
         elif field.message_type and not field.message_type.GetOptions().map_entry:
             nested = fields[field.json_name]
-            for child, child_fields in (
+            pairs = (
                 zip(value, nested, strict=True) if isinstance(nested, list) else [(value, nested)]
-            ):
+            )
+            for child, child_fields in pairs:
                 decode_payloads(child, child_fields)
 
 

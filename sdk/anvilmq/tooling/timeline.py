@@ -112,9 +112,8 @@ def _entries(
 
 def _tries(step: Entry, *, is_waiting: bool) -> Iterator[Entry]:
     stored = step.source
-    for number, failed in enumerate(
-        stored.failed_tries, stored.tries - len(stored.failed_tries) + 1
-    ):
+    first_number = stored.tries - len(stored.failed_tries) + 1
+    for number, failed in enumerate(stored.failed_tries, first_number):
         is_last = number == stored.tries
         yield step._replace(
             status="failed"

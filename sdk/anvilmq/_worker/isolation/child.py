@@ -55,9 +55,10 @@ def main(socket_fd: int, stack_fd: int) -> None:
     except BaseException:  # noqa: BLE001 - importing user code can raise anything
         parent.send(messages.Ready(traceback.format_exc()))
         return
-    threading.Thread(
+    listener = threading.Thread(
         target=child.listen, args=(connection,), name="anvilmq-parent", daemon=True
-    ).start()
+    )
+    listener.start()
     parent.send(messages.Ready())
     child.serve()
 

@@ -46,9 +46,8 @@ def purge(anvil: Anvil, queue: str) -> int:
                     jobs.DeleteJobRequest(job_id=one)
                     for one in job_ids[start : start + _messages.CONCURRENT_CALLS]
                 ]
-                for call in [
-                    anvil.client.call(jobs.DeleteJobResponse, request) for request in requests
-                ]:
+                calls = [anvil.client.call(jobs.DeleteJobResponse, request) for request in requests]
+                for call in calls:
                     # A worker has taken it.
                     with contextlib.suppress(errors.JobNotFound, errors.FailedPrecondition):
                         deleted += call.result().deleted_count

@@ -142,9 +142,8 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             self.handler.keeper = LeaseKeeper(self._anvil.client.settings)
             self.handler.keeper.ensure_running()
         self._is_started = True
-        for warning in _checks.warnings(
-            c.app, c.pool.is_green or isinstance(c.pool, prefork.TaskPool)
-        ):
+        has_time_limits = c.pool.is_green or isinstance(c.pool, prefork.TaskPool)
+        for warning in _checks.warnings(c.app, has_time_limits):
             _log.warning("setting_not_applied: %s", warning)
         queues = [queue.name for queue in c.task_consumer.queues]
         self.refresh()

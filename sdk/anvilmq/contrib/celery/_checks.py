@@ -46,9 +46,8 @@ def warnings(celery: Any, has_time_limits: bool) -> Iterator[str]:
     if unknown := sorted(celery.conf.broker_transport_options.keys() - set(_connection.OPTIONS)):
         yield f"broker_transport_options: {', '.join(unknown)} has no effect. Use {', '.join(_connection.OPTIONS)}."
     for name, queue in celery.amqp.queues.items():
-        if arguments := sorted(
-            (queue.queue_arguments or {}).keys() - {"x-max-priority", "x-queue-type"}
-        ):
+        declared = queue.queue_arguments or {}
+        if arguments := sorted(declared.keys() - {"x-max-priority", "x-queue-type"}):
             yield f"task_queues: {', '.join(arguments)} of {name!r} has no effect. Use `anvilmq queue set`."
     for name, task in celery.tasks.items():
         if not has_time_limits and (task.time_limit or task.soft_time_limit):

@@ -21,18 +21,17 @@ _log = logging.getLogger("anvilmq.celery")
 
 
 def _prepare_worker(sender: Any, **_: object) -> None:
-    if not isinstance(sender, WorkController) or not _connection.is_anvilmq(
-        sender.app.conf.broker_read_url
-    ):
+    if not isinstance(sender, WorkController):
+        return
+    if not _connection.is_anvilmq(sender.app.conf.broker_read_url):
         return
     from anvilmq.contrib.celery import _bootstep, _checks
 
     celery = sender.app
     if celery.conf.worker_direct:
         celery.amqp.queues.deselect([worker_direct(sender.hostname).name])
-    if problems := list(
-        _checks.errors(celery, getattr(sender.pool_cls, "__module__", sender.pool_cls))
-    ):
+    pool = getattr(sender.pool_cls, "__module__", sender.pool_cls)
+    if problems := list(_checks.errors(celery, pool)):
         raise _checks.Refused("\n".join(f"error: {problem}" for problem in problems))
     try:
         _connection.prepare_to_fork(

@@ -87,10 +87,10 @@ def run(
     if method == "revoke":
         task_ids = [str(task_id) for task_id in maybe_list(arguments["task_id"]) or () if task_id]
         _revoke(anvil, celery, task_ids, bool(arguments.get("terminate")))
-    elif method == "revoke_by_stamped_headers" and not (
-        sent.cursor and isinstance(celery.backend, DisabledBackend)
-    ):
-        _revoke_stamps(anvil, celery, arguments["headers"], bool(arguments.get("terminate")))
+    elif method == "revoke_by_stamped_headers":
+        is_left_to_workers = sent.cursor and isinstance(celery.backend, DisabledBackend)
+        if not is_left_to_workers:
+            _revoke_stamps(anvil, celery, arguments["headers"], bool(arguments.get("terminate")))
     if not has_fallback or (method in _REVOCATIONS and "reply_to" not in command):
         return sent.cursor, []
     return sent.cursor, [

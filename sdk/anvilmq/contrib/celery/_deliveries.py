@@ -79,9 +79,9 @@ class Deliveries:
         signals.task_revoked.connect(self._on_revoked, dispatch_uid=id(self))
 
     def deliver(self, delivery: Delivery, was_started: bool) -> None:
-        if not delivery.has_ended and (
-            ending := _requests.guarded(lambda: self._deliver(delivery, was_started))
-        ):
+        if delivery.has_ended:
+            return
+        if ending := _requests.guarded(lambda: self._deliver(delivery, was_started)):
             delivery.end(ending)
 
     def _deliver(self, delivery: Delivery, was_started: bool) -> _requests.Ending:
@@ -92,9 +92,8 @@ class Deliveries:
             return error
         if was_started and not self.consumer.app.tasks[name].acks_late:
             return _requests.lose(self.consumer, delivery.payload)
-        if delivery.payload["id"] not in worker_state.revoked and (
-            wait_s := self._rate_delay_s(name)
-        ):
+        is_revoked = delivery.payload["id"] in worker_state.revoked
+        if not is_revoked and (wait_s := self._rate_delay_s(name)):
             release = UncountedRelease if delivery.job.starts > _COUNTED_STARTS else Release
             return release("the task has reached its rate limit", delay=_messages.delay(wait_s))
         callback(message)
@@ -112,9 +111,8 @@ class Deliveries:
         """
         if self.consumer.disable_rate_limits or not (bucket := self.consumer.task_buckets[name]):
             return 0
-        if (
-            wait_s := bucket.expected_time() + len(bucket.contents) / bucket.fill_rate
-        ) <= _MAX_RATE_WAIT_S:
+        wait_s = bucket.expected_time() + len(bucket.contents) / bucket.fill_rate
+        if wait_s <= _MAX_RATE_WAIT_S:
             return 0
         now, key = time.monotonic(), (name, bucket.fill_rate)
         gap_s = 1 / max(bucket.fill_rate, _messages.RETURNS_PER_S)
@@ -213,9 +211,9 @@ class Deliveries:
                 delivery.end(Release("the task was interrupted"))
 
     def _on_revoked(self, request: Any, expired: bool, **_: object) -> None:
-        if (
-            delivery := self.by_tag.get((request.properties or {}).get("delivery_tag", ""))
-        ) is not None:
+        tag = (request.properties or {}).get("delivery_tag", "")
+        delivery = self.by_tag.get(tag)
+        if delivery is not None:
             delivery.end(
                 Fail("the task has expired") if expired else Revoked("the task was revoked")
             )

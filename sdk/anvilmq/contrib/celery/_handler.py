@@ -163,9 +163,9 @@ class Handler:
         self._line.append(delivery)
         try:
             while not delivery.has_ended:
-                if self._line.index(delivery) < self._deliveries.capacity(self.concurrency) - len(
-                    self._running
-                ):
+                position = self._line.index(delivery)
+                free_processes = self._deliveries.capacity(self.concurrency) - len(self._running)
+                if position < free_processes:
                     return
                 await asyncio.wait([delivery.ending], timeout=0.01)
         finally:

@@ -32,13 +32,13 @@ def watch(
         try:
             orphans = _orphans(anvil, celery)
             names = {name for name, _ in orphans & suspected}
-            if names and (
-                restored := _schedules.declare(anvil, celery, queues, worker, only=names)
-            ):
-                _log.info(
-                    "schedulers_restored: %s, because the worker that stored them has gone",
-                    ", ".join(restored),
-                )
+            if names:
+                restored = _schedules.declare(anvil, celery, queues, worker, only=names)
+                if restored:
+                    _log.info(
+                        "schedulers_restored: %s, because the worker that stored them has gone",
+                        ", ".join(restored),
+                    )
             suspected, last_problem = orphans, ""
         except Exception as error:  # noqa: BLE001 - the app's routers can raise anything
             if type(error).__name__ != last_problem and not stopped.is_set():

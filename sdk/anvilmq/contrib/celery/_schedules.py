@@ -152,9 +152,9 @@ def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str]
         stored.append(entry.name)
     try:
         for scheduler in anvil.schedules_sync(prefix=_prefix(celery)):
-            if scheduler.owner is None and (
-                scheduler.name not in entries or entries[scheduler.name].name in kept
-            ):
+            if scheduler.owner is not None:
+                continue
+            if scheduler.name not in entries or entries[scheduler.name].name in kept:
                 # A beat without a schedule says nothing about the workers' entries.
                 is_obsolete = (
                     may_delete and bool(celery.conf.beat_schedule) and scheduler.name not in entries

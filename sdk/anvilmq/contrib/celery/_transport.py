@@ -76,9 +76,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return [routing_key]
         # The broker stores no bindings, so they come from the app's queues.
         for queue in list(self.connection.celery.amqp.queues.values()):
-            if exchange in (
-                binding.exchange.name for binding in (queue, *queue.bindings) if binding.exchange
-            ):
+            bindings = (queue, *queue.bindings)
+            if exchange in (binding.exchange.name for binding in bindings if binding.exchange):
                 queue(self).declare()
         if self.typeof(exchange).type == "fanout":
             raise NotImplementedError(
@@ -148,10 +147,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 return
             try:
                 message = self.Message(json.loads(data), channel=self)
-                if is_event and queue not in self._lookup(
-                    topic, message.delivery_info["routing_key"]
-                ):
-                    return
+                if is_event:
+                    routing_key = message.delivery_info["routing_key"]
+                    if queue not in self._lookup(topic, routing_key):
+                        return
                 if is_command and not _control.is_authorized(celery, message, scopes):
                     raise PermissionError("the sender's scopes do not allow this command")
             except Exception as error:  # noqa: BLE001 - a malformed message must not stop the worker
@@ -171,9 +170,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 celery.conf.event_exchange if is_event else celery.conf.control_exchange + _MAILBOX
             )
             cursor = _broadcasts.current_cursor(client, topic, served)
-        self._cancellers[tag] = client.run(
-            _broadcasts.listen, topic, served, cursor, inbox, receive
-        ).future.cancel
+        listening = client.run(_broadcasts.listen, topic, served, cursor, inbox, receive)
+        self._cancellers[tag] = listening.future.cancel
 
     def basic_cancel(self, consumer_tag: str) -> None:
         if cancel := self._cancellers.pop(consumer_tag, None):
@@ -209,9 +207,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return declared._replace(message_count=count)
 
     def _purge(self, queue: str) -> int:
-        if queue.endswith(_MAILBOX) or queue.startswith(
-            f"{self.connection.celery.conf.event_queue_prefix}."
-        ):
+        if queue.endswith(_MAILBOX):
+            return 0
+        if queue.startswith(f"{self.connection.celery.conf.event_queue_prefix}."):
             return 0
         return _connection.blocking(lambda: _backlog.purge(self.connection.anvil, queue))
 
@@ -260,9 +258,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         # wait out an outage.
         if IS_FIRST_CONNECTION.get() or not _broadcasts.SERVED:
             timeout_s = self.client.connect_timeout or 5
-            self.anvil.client.call(
-                GetServerInfoResponse, GetServerInfoRequest(), timeout_s=timeout_s
-            ).result()
+            request = GetServerInfoRequest()
+            self.anvil.client.call(GetServerInfoResponse, request, timeout_s=timeout_s).result()
         return super().establish_connection()
 
 

@@ -101,9 +101,8 @@ class Container:
         """
         assert self._copying_output is not None
         await asyncio.wait([self._copying_output], timeout=_STATE_CHECK_INTERVAL_S)
-        state: Mapping[str, Any] = (
-            await self._engine.call(self._engine.api.inspect_container, self.id)
-        )["State"]
+        details = await self._engine.call(self._engine.api.inspect_container, self.id)
+        state: Mapping[str, Any] = details["State"]
         return state
 
     async def stop(self, grace_s: int) -> None:
@@ -204,9 +203,8 @@ async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterat
             await engine.call(engine.api.pause, container_id)
         except docker.errors.APIError as error:
             with contextlib.suppress(docker.errors.NotFound):
-                if (await engine.call(engine.api.inspect_container, container_id))["State"][
-                    "Running"
-                ]:
+                details = await engine.call(engine.api.inspect_container, container_id)
+                if details["State"]["Running"]:
                     problem = f"a subPath cannot be mounted safely while another container runs ({explain(error)})"
                     remedy = "mount the volume with readOnly in any sidecar, and let the steps run one at a time"
                     raise HandlerFailed(f"{problem}; {remedy}") from None
