@@ -72,11 +72,9 @@ def needed_features(resource: model.Resource) -> list[str]:
     """Return the broker features that the fields of a definition need, or none if it is malformed."""
     builders = {model.JOB_SCHEDULER: scheduler_request, model.FLOW_TEMPLATE: template_request}
     try:
-        return list(
-            features.of_message(
-                builders.get(resource.key.kind, queue_request)(resource, "")
-            ).values()
-        )
+        build_request = builders.get(resource.key.kind, queue_request)
+        request = build_request(resource, "")
+        return list(features.of_message(request).values())
     except model.Malformed:
         return []
 

@@ -104,9 +104,9 @@ class RunnerConfig(msgspec.Struct, frozen=True):
 
     def encode(self) -> str:
         """Serialize the configuration. It is compressed, so that hundreds of pod templates fit in an annotation."""
-        return base64.b64encode(
-            gzip.compress(msgspec.json.encode(self, order="deterministic"), mtime=0)
-        ).decode()
+        serialized = msgspec.json.encode(self, order="deterministic")
+        compressed = gzip.compress(serialized, mtime=0)
+        return base64.b64encode(compressed).decode()
 
     @classmethod
     def decode(cls, text: str) -> RunnerConfig:

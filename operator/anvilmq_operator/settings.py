@@ -146,9 +146,8 @@ def _parse_cluster(text: str) -> str:
 
 
 def _parse_dashboard_url(text: str) -> str:
-    if len(text) > 256 or not re.fullmatch(
-        r"(https?://([A-Za-z0-9._~:/%-]|\{namespace\})+)?", text
-    ):
+    pattern = r"(https?://([A-Za-z0-9._~:/%-]|\{namespace\})+)?"
+    if len(text) > 256 or not re.fullmatch(pattern, text):
         raise ValueError(
             "a URL of up to 256 characters without a query, such as https://{namespace}.example.com"
         )

@@ -45,9 +45,8 @@ async def run(
 ) -> int:
     """Backfill a schedule, print its runs and return the exit code."""
     async with cli.admin() as admin:
-        schedule = (
-            await admin.get_scheduler(GetSchedulerRequest(name=name))
-        ).scheduler.spec.schedule
+        response = await admin.get_scheduler(GetSchedulerRequest(name=name))
+        schedule = response.scheduler.spec.schedule
         try:
             backfill = Backfill(name, parallel, run_key)
             runs = await backfilling.plan(

@@ -107,6 +107,5 @@ async def preview(context: Context) -> Response:
 
 
 async def _schedule(context: Context) -> Schedule:
-    return (
-        await context.admin.get_scheduler(GetSchedulerRequest(name=context.param("name")))
-    ).scheduler.spec.schedule
+    response = await context.admin.get_scheduler(GetSchedulerRequest(name=context.param("name")))
+    return response.scheduler.spec.schedule

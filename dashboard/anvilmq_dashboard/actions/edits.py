@@ -61,10 +61,8 @@ async def _approval_form(context: Context) -> Response:
 
 
 async def _limits_form(context: Context) -> Response:
-    queue = (
-        await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))
-    ).queue
-    return context.render("edit_queue.html", queue=queue, limits=_LIMITS)
+    response = await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))
+    return context.render("edit_queue.html", queue=response.queue, limits=_LIMITS)
 
 
 async def _signal_form(context: Context) -> Response:
@@ -127,12 +125,9 @@ async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
     job_id = context.param("id")
     data = _json(form, "payload")
     revision = _whole_number(form, "revision", "The revision")
-    job = (
-        await context.admin.update_job(
-            job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision)
-        )
-    ).job
-    if not job.finished_at_ms:
+    request = job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision)
+    response = await context.admin.update_job(request)
+    if not response.job.finished_at_ms:
         return "Saved the payload."
     return f"Saved the payload. {await retries.retry_job(context, job_id)}"
 

@@ -148,9 +148,8 @@ def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
     if not steps:
         return " No step will run."
     text = f" These steps will run: {retry_plans.list_names([retry_plans.name_of(step) for step in steps])}."
-    if completed := [
-        retry_plans.name_of(step) for step in steps if retry_plans.has_completed(step)
-    ]:
+    completed = [retry_plans.name_of(step) for step in steps if retry_plans.has_completed(step)]
+    if completed:
         text += f" These have completed before: {retry_plans.list_names(completed)}."
     return f"{text} A step is skipped if its condition is not met."
 

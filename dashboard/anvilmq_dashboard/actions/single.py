@@ -125,9 +125,8 @@ async def _retry_group(context: Context, group: str) -> str:
         # retried already.
         later_steps: list[str] = []
         with suppress(errors.JobStateConflict):
-            later_steps += (
-                await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
-            ).later_steps
+            response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+            later_steps += response.later_steps
         return await _resume_group(context, group) + formats.later_steps(later_steps)
     return f"{group} is no longer halted."
 

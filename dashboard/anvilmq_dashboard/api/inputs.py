@@ -76,9 +76,8 @@ class Input(NamedTuple):
             return b"", ""
         if _JSON_TYPE.fullmatch(content_type):
             return self._json(), ""
-        if content_type.lower().startswith(_FORM_TYPE) and self.body.lstrip().startswith(
-            (b"{", b"[", b'"')
-        ):
+        is_form = content_type.lower().startswith(_FORM_TYPE)
+        if is_form and self.body.lstrip().startswith((b"{", b"[", b'"')):
             problem = "the body looks like JSON, but was sent as a form; send application/json, as curl --json does"
             raise invalid("Content-Type", problem)
         return self.body, content_type

@@ -107,11 +107,9 @@ async def can_run(context: Context, name: str) -> bool:
 
 
 async def _recent_runs(context: Context, name: str) -> Sequence[types.Job]:
-    return (
-        await context.admin.list_flows(
-            flow_api.ListFlowsRequest(template=name, page_size=_RECENT_RUNS)
-        )
-    ).roots
+    request = flow_api.ListFlowsRequest(template=name, page_size=_RECENT_RUNS)
+    response = await context.admin.list_flows(request)
+    return response.roots
 
 
 async def _schedulers(context: Context, name: str) -> scheduler_api.ListSchedulersResponse:

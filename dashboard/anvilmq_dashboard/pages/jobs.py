@@ -24,9 +24,10 @@ _LATER_SCAN: Final = 5_000
 
 async def index(context: Context) -> Response:
     job_filter = filters.jobs(context)
-    if job := await lookups.find_job(context, job_filter.search) or await lookups.find_by_custom_id(
-        context, job_filter
-    ):
+    job = await lookups.find_job(context, job_filter.search)
+    if not job:
+        job = await lookups.find_by_custom_id(context, job_filter)
+    if job:
         return RedirectResponse(f"/jobs/{job.job_id}", 303)
     request = job_api.ListJobsRequest(
         filter=job_filter,

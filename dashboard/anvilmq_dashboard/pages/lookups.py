@@ -50,11 +50,9 @@ async def find_job(context: Context, job_id: str) -> types.Job | None:
     """Return a job, or None if it does not exist or the user is not authorized to read it."""
     if job_id:
         with suppress(errors.NotFound, errors.PermissionDenied, errors.InvalidArgument):
-            return (
-                await context.admin.get_job(
-                    job_api.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_BASIC)
-                )
-            ).job
+            request = job_api.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_BASIC)
+            response = await context.admin.get_job(request)
+            return response.job
     return None
 
 
@@ -63,10 +61,9 @@ async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> 
     if job_filter.search and "custom_ids" in context.info.features:
         exact = job_api.JobFilter(queue=job_filter.queue, custom_id=job_filter.search)
         with suppress(errors.PermissionDenied, errors.InvalidArgument):
-            jobs = (
-                await context.admin.list_jobs(job_api.ListJobsRequest(filter=exact, page_size=2))
-            ).jobs
-            return jobs[0] if len(jobs) == 1 else None
+            request = job_api.ListJobsRequest(filter=exact, page_size=2)
+            response = await context.admin.list_jobs(request)
+            return response.jobs[0] if len(response.jobs) == 1 else None
     return None
 
 

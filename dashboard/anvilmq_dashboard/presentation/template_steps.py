@@ -57,9 +57,9 @@ def grid(steps: list[FlowStep], runs: Sequence[flows.FlowTree], now_ms: int) -> 
     """Return a row for each of the template's steps, and then for those that only earlier revisions had."""
     columns = [{step.name: step for step in in_running_order(run)} for run in runs]
     rows = []
-    for name in dict.fromkeys(
-        [*(step.name for step in steps), *(name for column in columns for name in column)]
-    ):
+    template_names = [step.name for step in steps]
+    run_names = [name for column in columns for name in column]
+    for name in dict.fromkeys(template_names + run_names):
         cells = [column.get(name) for column in columns]
         spans = filter(
             None, (cell.span(now_ms) for cell in cells if cell and cell.phase == "completed")

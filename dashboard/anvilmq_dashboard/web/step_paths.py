@@ -16,9 +16,8 @@ async def step_path(context: Context, job: types.Job, loaded: dict[str, types.Jo
         return job.node_key
     if parent_id not in loaded:
         try:
-            loaded[parent_id] = (
-                await context.admin.get_job(job_api.GetJobRequest(job_id=parent_id))
-            ).job
+            response = await context.admin.get_job(job_api.GetJobRequest(job_id=parent_id))
+            loaded[parent_id] = response.job
         except (errors.JobNotFound, errors.PermissionDenied):
             return job.node_key
     return ".".join(

@@ -80,11 +80,10 @@ class Brokers:
     async def template(self, namespace: str, name: str) -> flow_template_service_pb2.FlowTemplate:
         """Return the broker's copy of a template. Raises AnvilError."""
         request = flow_template_service_pb2.GetFlowTemplateRequest(name=name)
-        return (
-            await self.call(
-                namespace, "GetFlowTemplate", lambda admin: admin.get_flow_template(request)
-            )
-        ).template
+        response = await self.call(
+            namespace, "GetFlowTemplate", lambda admin: admin.get_flow_template(request)
+        )
+        return response.template
 
     async def definitions(
         self, namespace: str, **filters: Any

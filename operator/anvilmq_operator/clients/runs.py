@@ -43,12 +43,10 @@ async def unfinished_flow(
     """Return a flow's tree, or None if the flow has finished or no longer exists. Raises AnvilError."""
     request = flow_service_pb2.GetFlowRequest(job_id=flow_id, max_children=max_children)
     try:
-        root = (
-            await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))
-        ).root
+        response = await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))
     except errors.NotFound:
         return None
-    return None if root.job.finished_at_ms else root
+    return None if response.root.job.finished_at_ms else response.root
 
 
 async def inspect_job(
@@ -86,6 +84,5 @@ async def flow_warnings(
         return []
     request = job_service_pb2.ListJobLogsRequest(job_id=root.job.job_id)
     log = await brokers.call(namespace, "ListJobLogs", lambda admin: admin.list_job_logs(request))
-    return list(dict.fromkeys(line.line for line in log.lines if line.level == "warning"))[
-        :MAX_WARNINGS
-    ]
+    warnings = dict.fromkeys(line.line for line in log.lines if line.level == "warning")
+    return list(warnings)[:MAX_WARNINGS]

@@ -152,9 +152,8 @@ class _Reconciliation:
                 observed = msgspec.structs.replace(observed, broker=self._resource)
             # A backup precedes a change of image. Change nothing while it runs, because a restart
             # would end it. If the pod lacks the backup's location, go on, so that it gets that.
-            if upgrade.is_backing_up and image_changes.has_backup_location(
-                observed, self._broker.spec
-            ):
+            spec = self._broker.spec
+            if upgrade.is_backing_up and image_changes.has_backup_location(observed, spec):
                 break
             # A new pod could not start with an invalid `spec.backup`, so change nothing if the
             # running broker rejects it. Only the first pass asks.
@@ -321,9 +320,9 @@ class _Reconciliation:
             and not self._stalled
         ):
             minute = conditions.rfc3339(self._ctx.clock.wall_ms() // 60_000 * 60_000)
-            if (observed.stateful_set["metadata"].get("annotations") or {}).get(
-                _RETRIED_AT
-            ) != minute:
+            metadata = observed.stateful_set["metadata"]
+            retried_at = (metadata.get("annotations") or {}).get(_RETRIED_AT)
+            if retried_at != minute:
                 patch = {"metadata": {"annotations": {_RETRIED_AT: minute}}}
                 await self._ctx.kube.patch("StatefulSet", self._namespace, n.NAME, patch)
 

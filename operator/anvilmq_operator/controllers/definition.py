@@ -234,9 +234,8 @@ def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
         ctx.retry_resync(resource.key.namespace)
     # A nested template that does not exist is not an outage, so report it even if the definition
     # was applied before.
-    if verdict.reason is Reason.TEMPLATE_NOT_READY and ctx.registry.lacks_inner_template(
-        resource.key
-    ):
+    is_template_not_ready = verdict.reason is Reason.TEMPLATE_NOT_READY
+    if is_template_not_ready and ctx.registry.lacks_inner_template(resource.key):
         return plan.failed(resource, verdict, now)
     # A definition that is already applied stays Ready during a broker outage.
     return None if plan.is_applied(resource) else plan.failed(resource, verdict, now)

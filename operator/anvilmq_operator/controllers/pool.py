@@ -151,9 +151,8 @@ class PoolController:
         ctx.queue.add(model.Key(DEMAND, namespace, name), self._poll_s(state.spec))
         before = state.reading
         await self._read_demand(state)
-        if (self._desired(state) != state.replicas and not state.is_superseded) or type(
-            before
-        ) is not type(state.reading):
+        needs_scaling = self._desired(state) != state.replicas and not state.is_superseded
+        if needs_scaling or type(before) is not type(state.reading):
             ctx.queue.add(key)
         elif state.reading != before:
             # Only the numbers in the status are outdated, so limit the rate of writes.
@@ -276,9 +275,9 @@ class PoolController:
     async def _taken_queues(self, state: _State) -> set[str]:
         """Return the queues of imported CronJobs that have been imported again, as JobSchedulers with their own pods."""
         pool, prefix = state.pool, inline.scheduler_queue("")
-        if pool.name == MANAGED_POOL or not any(
-            queue.startswith(prefix) for queue in state.spec.queues
-        ):
+        if pool.name == MANAGED_POOL:
+            return set()
+        if not any(queue.startswith(prefix) for queue in state.spec.queues):
             return set()
         managed = await self._ctx.kube.find(model.WORKER_POOL, pool.namespace, MANAGED_POOL)
         return set(managed["spec"]["queues"]) if managed else set()

@@ -304,11 +304,12 @@ class Registry:
         """Return the keys of the templates that run this one, at any depth."""
         outlines, names, level = self.outlines[namespace], set[str](), {template}
         while level:
-            level = {
+            callers = {
                 name
                 for name, one in outlines.items()
                 if any(inner in level for inner, _ in one.nested)
-            } - names
+            }
+            level = callers - names
             names |= level
         return [model.Key(model.FLOW_TEMPLATE, namespace, name) for name in sorted(names)]
 

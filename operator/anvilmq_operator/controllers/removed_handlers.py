@@ -50,9 +50,9 @@ class RemovedHandlers:
         broker = self._registry.brokers.get(namespace)
         # There is nothing to cancel if a user's WorkerPool now serves the queue, or if there is no
         # broker.
-        if queue in self._registry.pooled_queues(namespace) or (
-            broker and broker.state is BrokerState.MISSING
-        ):
+        if queue in self._registry.pooled_queues(namespace):
+            return True
+        if broker and broker.state is BrokerState.MISSING:
             return True
         try:
             # The broker can start new runs until it drops a deleted resource's definition. Check
@@ -221,12 +221,12 @@ class RemovedHandlers:
         """Return whether a step's job belongs to a run with a concurrency limit, which its headers record."""
         request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
         try:
-            job = (
-                await self._brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))
-            ).job
+            response = await self._brokers.call(
+                namespace, "GetJob", lambda admin: admin.get_job(request)
+            )
         except errors.NotFound:
             return False
-        return bool(attempt.slot_labels(job.headers))
+        return bool(attempt.slot_labels(response.job.headers))
 
     async def _unfinished_flows(
         self, namespace: str, templates: set[str]
@@ -239,9 +239,10 @@ class RemovedHandlers:
             request.template = template
             async for page in all_pages(request, fetch):
                 for job in page.roots:
-                    if root := await runs.unfinished_flow(
+                    root = await runs.unfinished_flow(
                         self._brokers, namespace, job.job_id, runs.MAX_CHILDREN
-                    ):
+                    )
+                    if root:
                         yield root
 
     async def _cancel_step(self, namespace: str, job_id: str, reason: str) -> None:
@@ -266,9 +267,9 @@ def _with_outer_templates(template: str, specs: Mapping[str, Mapping[str, Any]])
     for inner in names:
         for name, spec in specs.items():
             steps = (*spec.get("steps", ()), *spec.get("finally", ()))
-            if name not in names and any(
-                step.get("template", {}).get("name") == inner for step in steps
-            ):
+            if name in names:
+                continue
+            if any(step.get("template", {}).get("name") == inner for step in steps):
                 names.append(name)
     return set(names)
 

@@ -192,9 +192,8 @@ class Resync:
                 for item in listed.get(entry.key, ()):
                     stored = await self._with_blocker(entry.key, stored_of(item, pooled), pooled)
                     # If the cache entry was replaced during the calls above, `stored` may be stale.
-                    if ctx.registry.entries.get(entry.key) is entry and has_new_health(
-                        entry, stored
-                    ):
+                    is_current = ctx.registry.entries.get(entry.key) is entry
+                    if is_current and has_new_health(entry, stored):
                         self._queue_with_stored(entry, stored)
         except errors.AnvilError as error:
             ctx.log.info("broker_silent", namespace=namespace, error=str(error))
@@ -407,9 +406,9 @@ class Resync:
 
     def _drop_vanished(self, kind: str, seen: dict[model.Key, int]) -> None:
         """Queue resources whose deletion was missed, so that they are evicted and a resync can clean them up."""
-        for key in [
-            key for key in self._ctx.registry.entries if key.kind == kind and key not in seen
-        ]:
+        entries = self._ctx.registry.entries
+        vanished = [key for key in entries if key.kind == kind and key not in seen]
+        for key in vanished:
             self._ctx.queue.add(key)
 
     def _measure(self) -> None:

@@ -99,9 +99,9 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
             if live is None or live.uid != resource.uid:
                 return
             resource = live
-            if not plan.needs_cancellation(resource) or await _has_no_flow_or_no_broker(
-                ctx, resource
-            ):
+            if not plan.needs_cancellation(resource):
+                return
+            if await _has_no_flow_or_no_broker(ctx, resource):
                 return
             flow_id = flow_id or await _cancel(ctx, resource)
             if not flow_id:

@@ -158,9 +158,9 @@ def start_problem(pod: Live) -> str:
     # A native sidecar is restarted instead of failing the pod, and is not always in a waiting state
     # between crashes.
     for status in (pod.get("status") or {}).get("initContainerStatuses", ()):
-        ended = (status.get("state") or {}).get("terminated") or (
-            status.get("lastState") or {}
-        ).get("terminated")
+        state = status.get("state") or {}
+        last_state = status.get("lastState") or {}
+        ended = state.get("terminated") or last_state.get("terminated")
         if (
             ended
             and not status.get("started")

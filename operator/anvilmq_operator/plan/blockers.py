@@ -26,11 +26,10 @@ def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
     for node in proto_values.walk(root):
         job = node.job
         has_failed_child = any(child.job.state in _UNSUCCESSFUL for child in node.children)
+        is_held_by_child = job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child
         if job.state == types.JOB_STATE_ACTIVE:
             active.setdefault((job.queue, job.name), job.job_id)
-        elif job.state in _QUEUED or (
-            job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child
-        ):
+        elif job.state in _QUEUED or is_held_by_child:
             jobs.setdefault((job.queue, job.name), job.job_id)
     return [*jobs.values(), *active.values()]
 

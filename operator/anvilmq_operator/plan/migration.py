@@ -90,10 +90,10 @@ def decide(
     actions = plan.apply_changed(
         render.common(observed.names, broker, tokens, observed.ca), observed
     )
-    if not broker.uses_postgres and (
-        preparation := _prepare_claim(observed, broker, expansion_rejected)
-    ):
-        return actions + preparation
+    if not broker.uses_postgres:
+        preparation = _prepare_claim(observed, broker, expansion_rejected)
+        if preparation:
+            return actions + preparation
     return actions + _next_step(observed, broker)
 
 
@@ -185,10 +185,10 @@ def _next_step(observed: Observed, broker: EffectiveBroker) -> list[Action]:
 
 def _desired_pod(observed: Observed, broker: EffectiveBroker) -> Manifest | None:
     step, claim = _step(observed, broker), observed.claim
+    if step is Phase.STOPPING:
+        return None
     # A pod would keep a deleted claim from going away.
-    if step is Phase.STOPPING or (
-        step is Phase.COPYING and (claim is None or pods.is_deleting(claim))
-    ):
+    if step is Phase.COPYING and (claim is None or pods.is_deleting(claim)):
         return None
     return migration_pod(observed.names, broker, check=step is Phase.CHECKING)
 

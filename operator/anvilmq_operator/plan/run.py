@@ -318,9 +318,9 @@ def polled(
     fields = _status_fields(summary) | ({"steps": steps} if steps else {})
     if (reason := _TERMINAL_REASONS.get(summary.state)) is None:
         return _open(resource, Reason.RUNNING, blocker, now_ms) | fields
-    message = summary.finish_message or types_pb2.FinishReason.Name(
-        summary.finish_reason
-    ).removeprefix("FINISH_REASON_")
+    message = summary.finish_message
+    if not message:
+        message = types_pb2.FinishReason.Name(summary.finish_reason).removeprefix("FINISH_REASON_")
     finished_at = summary.finished_at_ms or now_ms
     return (
         finished(
@@ -400,9 +400,9 @@ def _add_missing_stalled_condition(resource: model.Resource, now_ms: int) -> dic
     Returns None if the run did not fail, or already has the condition.
     """
     outcome = conditions.find(resource.status, Condition.SUCCEEDED)
-    if outcome["reason"] not in UNSUCCESSFUL or conditions.is_true(
-        resource.status, Condition.STALLED
-    ):
+    if outcome["reason"] not in UNSUCCESSFUL:
+        return None
+    if conditions.is_true(resource.status, Condition.STALLED):
         return None
     desired = conditions.stalled(Condition.SUCCEEDED, Reason(outcome["reason"]), outcome["message"])
     return view.with_conditions(resource, desired, now_ms)

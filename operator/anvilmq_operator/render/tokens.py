@@ -218,9 +218,8 @@ def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) ->
         ]
         appended = f"{text.rstrip()}\n{tokens_file.dump(added)}"
         with contextlib.suppress(TokensInvalid):
-            if {
-                name: entry.token for name, entry in _managed(tokens_file.parse(appended)).items()
-            } == tokens:
+            parsed = _managed(tokens_file.parse(appended))
+            if {name: entry.token for name, entry in parsed.items()} == tokens:
                 return appended
     return _write(entries, tokens)
 

@@ -158,11 +158,10 @@ async def _sync_previous(
     namespace, suspend = resource.key.namespace, bool(resource.spec.get("suspend"))
     get = pb.GetSchedulerRequest(name=resource.key.name)
     try:
-        stored = (
-            await ctx.brokers.call(
-                namespace, "GetScheduler", lambda admin: admin.get_scheduler(get)
-            )
-        ).scheduler
+        get_response = await ctx.brokers.call(
+            namespace, "GetScheduler", lambda admin: admin.get_scheduler(get)
+        )
+        stored = get_response.scheduler
         if stored.owner.uid != resource.uid or stored.owner.generation >= resource.generation:
             return status
         if stored.spec.suspended != suspend:
