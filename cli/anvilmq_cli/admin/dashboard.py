@@ -120,9 +120,8 @@ async def dashboard(
         raise exits.UsageError(
             "--trusted-proxy", f"{error}; use a form such as 10.0.0.0/16"
         ) from error
-    if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or (
-        token_header != "Authorization" and not networks
-    ):
+    lacks_proxy = token_header != "Authorization" and not networks
+    if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or lacks_proxy:
         raise exits.UsageError(
             "--token-header", "must be a header name, and requires --trusted-proxy"
         )

@@ -124,9 +124,8 @@ def _with_ancestors(cache: Cache, db: Database, numbers: set[int]) -> dict[int, 
     while numbers:
         level = records.summaries(cache, db, sorted(numbers))
         jobs |= {job.number: job for job in level}
-        numbers = {
-            parent.number for job in level if job.node for parent in job.node.parents
-        } - jobs.keys()
+        parents = {parent.number for job in level if job.node for parent in job.node.parents}
+        numbers = parents - jobs.keys()
     return jobs
 
 

@@ -49,9 +49,9 @@ def read(cache: Cache, db: Database, query: ReadEvents) -> EventPage:
     flow, scheduler = query.filter.flow, query.filter.scheduler
     records, size = [], 0
     for record in candidates:
-        if (flow and record.details.flow != flow) or (
-            scheduler and record.details.scheduler != scheduler
-        ):
+        if flow and record.details.flow != flow:
+            continue
+        if scheduler and record.details.scheduler != scheduler:
             continue
         if query.include_payload:
             _add_payload(db, record)
@@ -112,9 +112,8 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
                 offset = (number - start) * 3
                 job_number, created_ms, attempt = jobs[offset : offset + 3]
                 job = JobRef(job_number, created_ms) if job_number else None
-                if (wanted.job is None or wanted.job == job) and (
-                    not wanted.jobs or job in wanted.jobs
-                ):
+                matches_job = wanted.job is None or wanted.job == job
+                if matches_job and (not wanted.jobs or job in wanted.jobs):
                     records.append(EventRecord(Position(number, at_ms), job, attempt, run))
             start = end
         position = Position(min(start - 1, high), at_ms)
@@ -134,9 +133,8 @@ def _add_links(db: Database, records: list[EventRecord]) -> None:
             continue
         record.custom_id = removed.get(record.job.number, "")
         if record.job.number in links:
-            scheduler, tick_ms, group_id, flow_number, flow_created_ms, custom_id = links[
-                record.job.number
-            ]
+            link = links[record.job.number]
+            scheduler, tick_ms, group_id, flow_number, flow_created_ms, custom_id = link
             record.custom_id = custom_id or record.custom_id
             record.details = replace(
                 record.details,
@@ -151,9 +149,8 @@ def _add_payload(db: Database, record: EventRecord) -> None:
     details, job = record.details, record.job
     if job and details.kind == Kind.COMPLETED:
         completion = (job.number, record.position.at_ms)
-        for content_type, data in db.run("result_of_completion", *completion) or db.run(
-            "removed_result", *completion
-        ):
+        rows = db.run("result_of_completion", *completion) or db.run("removed_result", *completion)
+        for content_type, data in rows:
             record.result, record.result_content_type = data or b"", content_type or ""
     elif job and details.kind == Kind.PROGRESS and not details.progress_json:
         record.details = replace(details, progress_json=db.scalar("get_progress", job.number) or "")

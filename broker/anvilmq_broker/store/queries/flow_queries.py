@@ -277,9 +277,8 @@ def _select_roots(
 ) -> tuple[list[int], int | None]:
     page: list[int] = []
     last = query.after
-    for scanned, (number, queue_id, state, run_at, template, created_ms) in enumerate(
-        _roots(db, query)
-    ):
+    rows = _roots(db, query)
+    for scanned, (number, queue_id, state, run_at, template, created_ms) in enumerate(rows):
         if scanned == filters.MAX_SCANNED_ROWS:
             return page, last
         root = _Root(cache.queue_names[queue_id], State(state), run_at)

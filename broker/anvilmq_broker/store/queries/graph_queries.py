@@ -47,11 +47,10 @@ def explain(db: Database, job: Job) -> Wait | None:
         outcomes = _outcomes(db, "dependency_outcomes", job.number)
         if info.cleanup:
             ((_, owner),) = db.run_each("graphs_of_steps", [job.number])
-            outcomes = [
-                step
-                for step in _outcomes(db, "step_outcomes", owner)
-                if step.unfinished and not step.cleanup
-            ] or outcomes
+            steps = _outcomes(db, "step_outcomes", owner)
+            main_steps = [step for step in steps if step.unfinished and not step.cleanup]
+            if main_steps:
+                outcomes = main_steps
     unfinished = [step for step in outcomes if step.unfinished]
     return Wait(
         WaitReason.STEPS,
@@ -114,9 +113,8 @@ def _slot_waits(
     cache: Cache, db: Database, graphs: list[int], allowed: list[str] | None
 ) -> dict[int, Wait]:
     waits = {}
-    for graph, since_ms, until_ms, ahead, number, created_ms, queue_id in (
-        db.run_each("slot_waits", graphs, view.MAX_JOBS_AHEAD) if graphs else ()
-    ):
+    rows = db.run_each("slot_waits", graphs, view.MAX_JOBS_AHEAD) if graphs else ()
+    for graph, since_ms, until_ms, ahead, number, created_ms, queue_id in rows:
         is_visible = number is not None and queue_scope.allowed(
             cache.queue_names[queue_id], allowed
         )

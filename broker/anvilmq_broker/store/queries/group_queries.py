@@ -123,9 +123,8 @@ def _page(db: Database, queue_id: int, query: messages.ListGroups) -> tuple[list
     """Return the matching IDs and the ID at which the next page starts."""
     group_ids: list[str] = []
     rows = group_rows.scan(db, queue_id, query.after or query.prefix, max(query.limit + 1, 100))
-    for scanned, (group_id, state) in enumerate(
-        takewhile(lambda row: row[0].startswith(query.prefix), rows)
-    ):
+    with_prefix = takewhile(lambda row: row[0].startswith(query.prefix), rows)
+    for scanned, (group_id, state) in enumerate(with_prefix):
         if len(group_ids) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return group_ids, group_id
         if query.halted_only and state != GroupState.HALTED:

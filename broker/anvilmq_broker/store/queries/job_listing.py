@@ -37,9 +37,8 @@ def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPa
     selected: list[Candidate] = []
     total, skipped, last = 0, 0, None
     more = capped = False
-    for scanned, job in enumerate(
-        _with_payloads(db, query.filter, scan(cache, db, query, skip_empty=True))
-    ):
+    candidates = _with_payloads(db, query.filter, scan(cache, db, query, skip_empty=True))
+    for scanned, job in enumerate(candidates):
         if scanned == (query.scan_limit or filters.MAX_SCANNED_ROWS):
             more = capped = True
             break
@@ -97,9 +96,8 @@ def _group_errors(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> J
     groups: dict[str, ErrorGroup] = {}
     for job in islice(candidates, query.scan_limit or filters.MAX_SCANNED_ROWS):
         last = job
-        if (error := job.details.last_error) and filters.matches(
-            query.filter, job, job.labels, now_ms, job.details
-        ):
+        error = job.details.last_error
+        if error and filters.matches(query.filter, job, job.labels, now_ms, job.details):
             at_ms, ref, pattern = (
                 job.finished_at_ms or job.started_at_ms,
                 JobRef(job.number, job.created_ms),
@@ -179,11 +177,11 @@ def _load_page(cache: Cache, db: Database, numbers: list[int], *, full: bool) ->
 def _known_total(cache: Cache, job_filter: JobFilter) -> int | None:
     """Return the total from the cached counts, or None if they do not cover this filter."""
     by_state = JobFilter(queue=job_filter.queue, states=job_filter.states)
+    if job_filter != by_state:
+        return None
     # A delayed job that is due is reported as waiting, so the counts are only exact for both states
     # together.
-    if job_filter != by_state or (State.WAITING in job_filter.states) != (
-        State.DELAYED in job_filter.states
-    ):
+    if (State.WAITING in job_filter.states) != (State.DELAYED in job_filter.states):
         return None
     return sum(
         jobs

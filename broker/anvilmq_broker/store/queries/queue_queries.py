@@ -45,9 +45,8 @@ def get_queue(cache: Cache, db: Database, query: GetQueue, now_ms: int) -> Queue
     records = _records(cache, db, [query.queue], now_ms)
     _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
     if query.count_prioritized:
-        (prioritized,) = db.run(
-            "count_prioritized_jobs", queue.id, now_ms, _MAX_COUNTED_PRIORITIZED
-        )[0]
+        rows = db.run("count_prioritized_jobs", queue.id, now_ms, _MAX_COUNTED_PRIORITIZED)
+        (prioritized,) = rows[0]
         records = [replace(records[0], prioritized=prioritized)]
     return QueuePage(_with_retrying(cache, db, records) if query.count_due_as_waiting else records)
 

@@ -26,9 +26,8 @@ def get_receipt(
 ) -> ReceiptFound | Rejection:
     queue = cache.queues.get(query.queue)
     rows = db.run("get_receipt", queue.id, query.name, query.key) if queue else []
-    if not rows or not job_rows.to_receipt(rows[0], query.queue, query.name, query.key).live(
-        now_ms
-    ):
+    receipt = job_rows.to_receipt(rows[0], query.queue, query.name, query.key) if rows else None
+    if receipt is None or not receipt.live(now_ms):
         return rejections.receipt_not_found(query.queue, query.name, query.key)
     return ReceiptFound(_receipt(cache, db, query.queue, (query.name, query.key, *rows[0])))
 

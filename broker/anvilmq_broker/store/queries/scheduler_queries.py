@@ -78,9 +78,8 @@ def _recent_runs(
 
 def record(db: Database, definition: Scheduler, now_ms: int) -> SchedulerRecord:
     """Return a scheduler together with the state and results of its runs."""
-    return _with_health(
-        db, [definitions.record(definition, last_state(db, definition, now_ms))], now_ms
-    )[0]
+    scheduler = definitions.record(definition, last_state(db, definition, now_ms))
+    return _with_health(db, [scheduler], now_ms)[0]
 
 
 def _with_health(db: Database, records: list[Record], now_ms: int) -> list[Record]:
@@ -162,9 +161,8 @@ def list_definitions(
         if len(page) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return DefinitionPage(_with_health(db, page, now_ms), last)
         *_, kind, name = cursor
-        if filters.owner_matches(query, owner) and not definition_scopes.check_definition(
-            db, kind, name, query.allowed
-        ):
+        is_match = filters.owner_matches(query, owner)
+        if is_match and not definition_scopes.check_definition(db, kind, name, query.allowed):
             page.append(_owned_record(cursor, row, owner))
         last = cursor
     return DefinitionPage(_with_health(db, page, now_ms))
@@ -177,9 +175,9 @@ def _owned(
     cursor = _start_cursor(query, type_)
     while rows := db.run(name, *cursor, _ROWS):
         for kind, namespace, owner_name, definition, owner, *details in rows:
-            if query.kind and (
-                kind != query.kind or (query.namespace and namespace > query.namespace)
-            ):
+            if query.kind and kind != query.kind:
+                return
+            if query.kind and query.namespace and namespace > query.namespace:
                 return
             yield (
                 (kind, namespace, owner_name, type_, definition),

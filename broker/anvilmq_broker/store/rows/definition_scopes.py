@@ -122,9 +122,9 @@ def record_template(db: Database, name: str) -> None:
     """Copy a template's queue names to its schedulers, so that access can be checked after the template is deleted."""
     queues = _template_queues(db, name)
     text = " ".join(queues)
-    for patterns in sorted(
-        {scope for scope, recorded in db.run("scopes_of_template_users", name) if recorded != text}
-    ):
+    users = db.run("scopes_of_template_users", name)
+    outdated_scopes = {scope for scope, recorded in users if recorded != text}
+    for patterns in sorted(outdated_scopes):
         if queue_scope.check_queues(queues, patterns.split()) is None:
             db.run("set_template_queues", name, patterns, text)
 

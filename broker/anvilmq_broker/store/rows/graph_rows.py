@@ -103,9 +103,8 @@ def items(db: Database, loops: Sequence[int]) -> dict[int, list[msgspec.Raw]]:
 def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
     """Group the rows of an `*_outcomes` statement by the node that they were loaded for, in listing order."""
     grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
-    for owner, number, name, optional, state, reason, result_bytes, cleanup, *_ in sorted(
-        rows, key=lambda row: row[1]
-    ):
+    by_number = sorted(rows, key=lambda row: row[1])
+    for owner, number, name, optional, state, reason, result_bytes, cleanup, *_ in by_number:
         grouped[owner].append(
             Outcome(number, name, bool(optional), state, reason, result_bytes, bool(cleanup))
         )

@@ -40,9 +40,8 @@ def begin_without_template(db: Database, graph: int, steps: Iterable[NewNode]) -
 
 def end(db: Database, graphs: Sequence[int]) -> None:
     """Release the templates of these graphs."""
-    for name, revision in (
-        sorted(set(db.run_each("delete_template_uses", graphs))) if graphs else ()
-    ):
+    released = sorted(set(db.run_each("delete_template_uses", graphs))) if graphs else ()
+    for name, revision in released:
         if revision:
             db.run("delete_unused_template_revision", name, revision)
 

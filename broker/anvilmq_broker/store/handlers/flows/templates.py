@@ -100,9 +100,9 @@ def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | R
             if command.allow_missing
             else rejections.template_not_found(command.name)
         )
-    rejection = _authorize_change(
-        tx, command.name, stored, command.allowed
-    ) or ownership.check_delete("template", command.name, stored.owner, command.owner)
+    rejection = _authorize_change(tx, command.name, stored, command.allowed)
+    if not rejection:
+        rejection = ownership.check_delete("template", command.name, stored.owner, command.owner)
     if rejection is not None:
         return rejection
     if command.owner is not None and not ownership.is_owner(stored.owner, command.owner):
@@ -210,9 +210,8 @@ def _find_run(
     tx: Transaction, command: RunTemplate, key: str, request_digest: bytes
 ) -> RanTemplate | Rejection | None:
     """Return the earlier run with this key, or a rejection if that run had different arguments."""
-    for queue_id, name, number, created_ms, digest, expires_at, content_hash in tx.db.run(
-        "find_run", key
-    ):
+    rows = tx.db.run("find_run", key)
+    for queue_id, name, number, created_ms, digest, expires_at, content_hash in rows:
         # The run may belong to an earlier template with this name, in a queue that the caller
         # cannot access.
         is_visible = queue_scope.allowed(tx.queue_name(queue_id), command.allowed)

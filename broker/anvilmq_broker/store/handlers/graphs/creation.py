@@ -76,8 +76,8 @@ def _flags(step: Step, *, is_nested: bool) -> int:
         | (0 if step.kind is StepKind.JOB else JOBLESS)
         | (CLEANUP if step.cleanup else 0)
     )
-    if step.kind is StepKind.ROOT and not (
-        is_nested or step.timeout_ms or step.cleanup_steps or step.concurrency
-    ):
-        return flags
+    if step.kind is StepKind.ROOT:
+        needs_resolving = is_nested or step.timeout_ms or step.cleanup_steps or step.concurrency
+        if not needs_resolving:
+            return flags
     return flags | UNRESOLVED | (OWNER if step.kind in (StepKind.ROOT, StepKind.TEMPLATE) else 0)

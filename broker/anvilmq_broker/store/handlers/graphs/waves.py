@@ -359,9 +359,8 @@ class Wave:
         failed = cleanup.failures(job, children)
 
         def fail(_: Sources) -> None:
-            error = cleanup.outcome(
-                job, failed, self._jobs.get(failed[0].number) if failed else None
-            )[1]
+            first_failure = self._jobs.get(failed[0].number) if failed else None
+            error = cleanup.outcome(job, failed, first_failure)[1]
             cause = self._jobs.get(broken[0].number)
             problem = step_rules.describe_failures(
                 "clean-up step" if broken[0].cleanup else "step", broken, cause
@@ -421,10 +420,10 @@ class Wave:
     def _start(self, job: Job, node: NewNode, results: Sources) -> None:
         step, now = graph.step_of(node), self._tx.now_ms
         is_approval, sources = step.kind is StepKind.SIGNAL, self._with_outcomes(job, step, results)
-        if step.when and (
-            warning := step_rules.missing_result_warning(node.key, step.when, sources)
-        ):
-            reports.warn_in_flow(self._tx, job, warning)
+        if step.when:
+            warning = step_rules.missing_result_warning(node.key, step.when, sources)
+            if warning:
+                reports.warn_in_flow(self._tx, job, warning)
         if step.when and (
             skip := step_rules.skip_for_condition(
                 job, step.when, sources, now, is_approval=is_approval

@@ -39,9 +39,9 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
     for group in groups:
         allowed = by_group[group.group_id][: spare.get(group.group_id, 0)]
         by_group[group.group_id] = _startable(group, allowed, heads[0].priority, tx.now_ms)
-    followers = [
-        row for turn in zip_longest(*by_group.values()) for row in turn if row is not None
-    ][:limit]
+    turns = zip_longest(*by_group.values())
+    interleaved = [row for turn in turns for row in turn if row is not None]
+    followers = interleaved[:limit]
     if followers:
         tx.db.run_each("clear_solo", [row.number for row in followers])
     return followers

@@ -103,9 +103,8 @@ def apply_settings(
     if after.group_concurrency != before.group_concurrency:
         low, high = sorted((before.group_concurrency, after.group_concurrency))
         _recompute_pages(tx, queue, tx.db.run("groups_with_active_between", queue.id, low, high))
-    if (rate_changed or after.ordering_delay_ms != before.ordering_delay_ms) and tx.has_groups(
-        queue.id
-    ):
+    timing_changed = rate_changed or after.ordering_delay_ms != before.ordering_delay_ms
+    if timing_changed and tx.has_groups(queue.id):
         recompute_all(tx, queue)
 
 

@@ -367,9 +367,8 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
     matching = {job.number for job in trees.tops} - blocked.keys()
     cascading: set[int] = set()
     for job in trees.jobs:  # Parents come before their children.
-        if (job.is_jobless and job.number in matching) or trees.parents.get(
-            job.number
-        ) in cascading:
+        starts_cascade = job.is_jobless and job.number in matching
+        if starts_cascade or trees.parents.get(job.number) in cascading:
             cascading.add(job.number)
     jobs = [job for job in trees.jobs if job.number in matching or job.number in cascading]
     cancelled, signalled, effects = cancellations.cancel_all(

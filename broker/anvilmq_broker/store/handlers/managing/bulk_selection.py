@@ -101,9 +101,9 @@ def _scan(tx: Transaction, command: BulkBatch, limit: int) -> Selection:
 
 def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int) -> bool:
     """Return whether the action applies to the job."""
-    if job.number > cursor.last or not filters.matches(
-        command.filter, job, job.labels, now_ms, job.details
-    ):
+    if job.number > cursor.last:
+        return False
+    if not filters.matches(command.filter, job, job.labels, now_ms, job.details):
         return False
     match command.action:
         case BulkAction.RETRY:
@@ -113,9 +113,8 @@ def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int)
         case BulkAction.DRAIN:
             return command.include_started or not job.starts
         case BulkAction.CLEAN if command.older_than_ms:
-            return (
-                job.finished_at_ms or job.created_ms
-            ) <= cursor.started_ms - command.older_than_ms
+            since_ms = job.finished_at_ms or job.created_ms
+            return since_ms <= cursor.started_ms - command.older_than_ms
         case _:
             return True
 
@@ -148,9 +147,8 @@ def later_steps(
 ) -> tuple[str, ...]:
     """Return the steps to warn about when these jobs are retried by ID. The `restarted` jobs forget their steps."""
     by_job = _find_later_steps(tx, [job for job in jobs if job.durable or job.flow], restarted)
-    return tuple(dict.fromkeys(name for number in sorted(by_job) for name in by_job[number]))[
-        :_MAX_LATER_STEPS
-    ]
+    names = dict.fromkeys(name for number in sorted(by_job) for name in by_job[number])
+    return tuple(names)[:_MAX_LATER_STEPS]
 
 
 def _find_later_steps(

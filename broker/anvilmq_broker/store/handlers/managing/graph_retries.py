@@ -341,9 +341,8 @@ class StoredGraph:
             templates[number] = None if inherits_pin else current
             if inherits_pin or (current and current.spec.pins_runs):
                 pinned.add(number)
-                if (
-                    rejection := self._check_steps_defined(number, name, current, yet_to_run)
-                ) is not None:
+                rejection = self._check_steps_defined(number, name, current, yet_to_run)
+                if rejection is not None:
                     return rejection
         return templates
 
@@ -507,9 +506,8 @@ class StoredGraph:
         if number in self._marked_done:
             return False
         has_children = self._kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
-        return (has_children or self.jobs[number].durable) and self.jobs[
-            number
-        ].state is State.COMPLETED
+        reuses_results = has_children or self.jobs[number].durable
+        return reuses_results and self.jobs[number].state is State.COMPLETED
 
     def _step_name(self, number: int) -> str:
         while number not in self._step_names and number in self._parents:

@@ -49,11 +49,11 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
 def _run_step(tx: Transaction, queue: Queue, command: BulkBatch) -> Applied:
     if (owner := tx.controls(queue).owner) is not None:
         return Applied(rejections.owned_by_crd(queue.name, owner, "delete", "queue"), [])
-    if not command.force and (
-        active := tx.db.run("oldest_jobs_in_state", queue.id, int(State.ACTIVE), 0, 1)
-    ):
-        (job,) = tx.load_many([number for number, *_ in active])
-        return Applied(rejections.job_active(job), [])
+    if not command.force:
+        active = tx.db.run("oldest_jobs_in_state", queue.id, int(State.ACTIVE), 0, 1)
+        if active:
+            (job,) = tx.load_many([number for number, *_ in active])
+            return Applied(rejections.job_active(job), [])
     if command.cursor is None or not command.cursor.verified:
         return Applied(_verify(tx, command), [])
     trees, cursor = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS)).load_subtrees(

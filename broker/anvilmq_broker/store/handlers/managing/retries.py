@@ -273,9 +273,8 @@ def _wait_for_children(
     """
     pending = Counter[int]()
     if retried := {job.number for job in jobs if job.flow is not None}:
-        for parent, child, failure_policy, state in tx.db.run_each(
-            "child_edges", sorted(retried), subtrees.NO_LIMIT
-        ):
+        edges = tx.db.run_each("child_edges", sorted(retried), subtrees.NO_LIMIT)
+        for parent, child, failure_policy, state in edges:
             if child in called:
                 continue
             if child in retried or flow.waits_for(State(state), failure_policy):

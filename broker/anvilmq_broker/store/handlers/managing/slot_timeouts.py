@@ -78,9 +78,8 @@ def _last_errors(tx: Transaction, steps: Sequence[Job]) -> dict[int, str]:
     if not steps:
         return {}
     errors = {}
-    for number, *columns in tx.db.run_rows(
-        "get_attempts_by_start", [(step.number, step.starts) for step in steps]
-    ):
+    keys = [(step.number, step.starts) for step in steps]
+    for number, *columns in tx.db.run_rows("get_attempts_by_start", keys):
         errors[number] = _describe_attempt(job_rows.to_attempt(columns))
     return errors
 

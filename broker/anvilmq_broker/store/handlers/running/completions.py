@@ -193,9 +193,8 @@ def _count_down(tx: Transaction, freed: dict[int, int]) -> list[Effect]:
     """
     effects: list[Effect] = []
     now = tx.now_ms
-    for number, created_ms, queue_id, name, state, attempt, group_id in (
-        tx.db.run_pairs("count_down", freed, now) if freed else ()
-    ):
+    rows = tx.db.run_pairs("count_down", freed, now) if freed else ()
+    for number, created_ms, queue_id, name, state, attempt, group_id in rows:
         del freed[number]
         if state == State.WAITING:
             queue = tx.get_or_create_queue(tx.queue_name(queue_id))

@@ -46,9 +46,8 @@ def assign(
         )
         if position is None:
             return index, ordered
-        if tx.admit_last_start and _must_run_alone(
-            head, stall_limits[head.number], ordered[position]
-        ):
+        chosen = ordered[position]
+        if tx.admit_last_start and _must_run_alone(head, stall_limits[head.number], chosen):
             candidates = [slot for slot in ordered[position:] if _accepts_suspect(slot, busy)]
             if not tx.admit_last_start(queue.name, candidates):
                 return index, ordered

@@ -35,9 +35,8 @@ _RESTORE_PAGE = 500
 
 def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
     """Create or update a scheduler."""
-    if (
-        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
-    ) is not None:
+    rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    if rejection is not None:
         return Applied(rejection, [])
     if (rejection := templates.check_target(tx, command.spec.flow, command.allowed)) is not None:
         return Applied(rejection, [])
@@ -63,9 +62,8 @@ def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
 
 def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
     """Delete a scheduler. Jobs that it created remain, but its history is no longer kept by count."""
-    if (
-        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
-    ) is not None:
+    rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    if rejection is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
@@ -73,11 +71,10 @@ def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
         return Applied(
             missing if command.allow_missing else rejections.scheduler_not_found(command.name), []
         )
-    if (
-        rejection := ownership.check_delete(
-            "scheduler", command.name, stored.definition.owner, command.owner
-        )
-    ) is not None:
+    rejection = ownership.check_delete(
+        "scheduler", command.name, stored.definition.owner, command.owner
+    )
+    if rejection is not None:
         return Applied(rejection, [])
     if command.owner is not None and not ownership.is_owner(stored.definition.owner, command.owner):
         return Applied(DeletedScheduler(False), [])
@@ -99,9 +96,8 @@ def remove(tx: Transaction, stored: scheduler_rows.Stored) -> Effect:
 
 def suspend(tx: Transaction, command: SuspendScheduler) -> Applied:
     """Suspend or resume a scheduler."""
-    if (
-        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
-    ) is not None:
+    rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    if rejection is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
@@ -115,11 +111,10 @@ def suspend(tx: Transaction, command: SuspendScheduler) -> Applied:
 
 def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
     """Remove the owner of a scheduler, template or queue."""
-    if (
-        rejection := definition_scopes.check_definition(
-            tx.db, command.kind, command.name, command.allowed
-        )
-    ) is not None:
+    rejection = definition_scopes.check_definition(
+        tx.db, command.kind, command.name, command.allowed
+    )
+    if rejection is not None:
         return Applied(rejection, [])
     if command.kind == DefinitionType.QUEUE:
         return settings.release(tx, command)
@@ -148,9 +143,8 @@ def reanchor(tx: Transaction, command: ReanchorSchedulers) -> Applied:
 def skip_past_ticks(tx: Transaction) -> None:
     """Restart every schedule from now after a restore, so that no tick fires twice (rule 8.2)."""
     after = ""
-    while page := [
-        scheduler_rows.to_stored(row) for row in tx.db.run("schedulers_after", after, _RESTORE_PAGE)
-    ]:
+    while rows := tx.db.run("schedulers_after", after, _RESTORE_PAGE):
+        page = [scheduler_rows.to_stored(row) for row in rows]
         restarted = [
             scheduler_rows.Stored(stored.number, anchored(stored.definition, tx.now_ms))
             for stored in page

@@ -24,9 +24,8 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     """Run one batch of any bulk action. If requested, delete schedulers once the queue has passed its checks."""
     if not command.remove_schedulers or command.dry_run:
         return bulk_actions.run_batch(tx, command)
-    for stored in map(
-        scheduler_rows.to_stored, tx.db.run("owned_scheduler_of_queue", command.filter.queue)
-    ):
+    owned = tx.db.run("owned_scheduler_of_queue", command.filter.queue)
+    for stored in map(scheduler_rows.to_stored, owned):
         assert stored.definition.owner is not None
         return Applied(
             rejections.owned_by_crd(stored.definition.name, stored.definition.owner, "delete"), []
@@ -35,9 +34,9 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     outcome, effects = bulk_actions.run_batch(tx, command)
     if isinstance(outcome, Rejection) and outcome.reason == "QUEUE_NOT_FOUND" and rows:
         outcome = BulkResult()
-    if not isinstance(outcome, BulkResult) or (
-        outcome.next is not None and not outcome.next.verified
-    ):
+    if not isinstance(outcome, BulkResult):
+        return Applied(outcome, effects)
+    if outcome.next is not None and not outcome.next.verified:
         return Applied(outcome, effects)
     effects += [
         definitions.remove(tx, scheduler_rows.to_stored(row)) for row in rows[:MAX_SCHEDULERS]

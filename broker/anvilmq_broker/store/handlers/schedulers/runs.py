@@ -76,9 +76,9 @@ class RunStarter:
                 if spec.job is not None
                 else rejections.no_target(definition.name)
             )
-        if not isinstance(nodes, Rejection) and self._tx.staged.deferred.conflicts_with(
-            node.job for node in nodes
-        ):
+        if isinstance(nodes, Rejection):
+            return nodes
+        if self._tx.staged.deferred.conflicts_with(node.job for node in nodes):
             return protocol.BLOCKED
         return nodes
 
@@ -186,9 +186,9 @@ class RunStarter:
         stopped = {_root(job) for job in jobs if not job.terminal and job.caused_by}
         # The next run has no ID yet, so each job names its own run as the cause.
         causes = {job.number: _root(job) for job in jobs if _root(job) not in stopped}
-        self.effects += cancellations.cancel_all(
-            self._tx, [job for job in jobs if job.number in causes], causes=causes
-        )[2]
+        to_cancel = [job for job in jobs if job.number in causes]
+        _, _, effects = cancellations.cancel_all(self._tx, to_cancel, causes=causes)
+        self.effects += effects
         return bool(jobs)
 
     def _cancel_replaced(self, runs: Sequence[Run]) -> list[Effect]:
@@ -207,14 +207,12 @@ class RunStarter:
             for job in flows.nodes_of(tx, *{job.flow for job in jobs.values() if job.flow})
         }
         # If the root has been removed, check the oldest job instead.
-        for root, first in {
-            _root(job): job for _, job in sorted(jobs.items(), reverse=True)
-        }.items():
+        oldest_jobs = {_root(job): job for _, job in sorted(jobs.items(), reverse=True)}
+        for root, first in oldest_jobs.items():
             # A scheduler may have earlier runs in a queue that the token that last saved it cannot
             # access.
-            if not queue_scope.allowed(
-                first.queue, self._inputs.author_scope(by_root[root].scheduler.definition.name)
-            ):
+            scope = self._inputs.author_scope(by_root[root].scheduler.definition.name)
+            if not queue_scope.allowed(first.queue, scope):
                 del by_root[root]
         return [
             (job, by_root[_root(job)]) for _, job in sorted(jobs.items()) if _root(job) in by_root

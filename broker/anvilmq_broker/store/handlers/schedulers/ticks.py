@@ -195,9 +195,10 @@ class _Firing:
                 if progress.is_forbidden and progress.latest_waits and is_latest:
                     progress.is_deferred = True
                     break
-                if progress.is_forbidden or (
-                    (progress.latest_waits or progress.owes_cleanup) and not is_latest
-                ):
+                if progress.is_forbidden:
+                    yield progress, None
+                    continue
+                if (progress.latest_waits or progress.owes_cleanup) and not is_latest:
                     yield progress, None
                     continue
                 is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
@@ -303,9 +304,8 @@ class _Firing:
 
 def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     """Start a run immediately, regardless of the schedule."""
-    if (
-        rejection := definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
-    ) is not None:
+    rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    if rejection is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
@@ -320,9 +320,8 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     nodes = starter.render(stored.definition, tick, tx.staged.next_number)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
-    (run,) = starter.start(
-        [Run(stored, tick, tx.staged.next_number, nodes, is_backfill=is_backfill)]
-    ).values()
+    request = Run(stored, tick, tx.staged.next_number, nodes, is_backfill=is_backfill)
+    (run,) = starter.start([request]).values()
     if isinstance(run, Rejection):
         return Applied(run, [])
     if command.run_key:
@@ -349,9 +348,8 @@ def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenR
         if spec.concurrency_policy != Concurrency.ALLOW or spec.latest_waits
     ]
     runs: dict[int, list[_OpenRun]] = {}
-    for number, run, created_ms, starts, cleans_up in (
-        sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ()
-    ):
+    rows = sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ()
+    for number, run, created_ms, starts, cleans_up in rows:
         if not starts or specs[number].concurrency_policy in (
             Concurrency.FORBID,
             Concurrency.REPLACE,
@@ -365,9 +363,8 @@ def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenR
 def _find_stranded(tx: Transaction, numbers: list[int]) -> set[int]:
     """Find the schedulers that are blocked only by unstarted jobs in queues that they no longer use (rule 6.6)."""
     stranded, progressing = set[int](), set[int]()
-    for number, current_queues, queue_id, starts, merged in tx.db.run_rows(
-        "open_run_queues", _as_rows(numbers)
-    ):
+    rows = tx.db.run_rows("open_run_queues", _as_rows(numbers))
+    for number, current_queues, queue_id, starts, merged in rows:
         # A child that was merged into the flow can use a queue that the template never had.
         if (
             starts
