@@ -88,9 +88,8 @@ class LinkServer:
         remote.detect_dead_peer(writer.transport)
         async with asyncio.timeout(remote.CONNECT_TIMEOUT_S):
             await writer.start_tls(self._credentials.context(server=True))
-            if ("DNS", remote.REPLICA_DNS_NAME) not in writer.get_extra_info("peercert").get(
-                "subjectAltName", ()
-            ):
+            certificate = writer.get_extra_info("peercert")
+            if ("DNS", remote.REPLICA_DNS_NAME) not in certificate.get("subjectAltName", ()):
                 raise ValueError(
                     f"the client's certificate is not valid for {remote.REPLICA_DNS_NAME}"
                 )

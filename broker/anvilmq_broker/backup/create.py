@@ -81,9 +81,8 @@ def staging_path(data_dir: Path, url: str) -> Path:
     if "://" in url:
         return data_dir / volume.STAGING
     # Several brokers may share the directory.
-    broker = hashlib.sha256(repr((socket.gethostname(), data_dir.resolve())).encode()).hexdigest()[
-        :16
-    ]
+    identity = repr((socket.gethostname(), data_dir.resolve()))
+    broker = hashlib.sha256(identity.encode()).hexdigest()[:16]
     return Path(url) / f".{broker}.tmp"
 
 

@@ -42,9 +42,8 @@ def copy(db: StdlibConnection, table: Table) -> list[range] | None:
         low, high = ranges.pop()
         if (low := _scan(db, table, low, high, step=1)) > high:
             continue
-        if readable := next(
-            filter(None, (_seek(db, table, rowid, high) for rowid in _probes(low, high))), None
-        ):
+        attempts = (_seek(db, table, rowid, high) for rowid in _probes(low, high))
+        if readable := next(filter(None, attempts), None):
             ranges += [(readable, high), (low, _scan(db, table, low, readable - 1, step=-1))]
     is_complete = _is_complete(db, table.name)
     if not _delete_garbled(db, table, is_damaged=not is_complete) and is_complete:

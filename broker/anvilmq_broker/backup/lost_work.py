@@ -159,9 +159,10 @@ def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[
     )
     db.execute(f"DELETE FROM triggers WHERE job_id IN ({_TO_REPEAT})")
     db.execute("DELETE FROM jobs WHERE id IN lost")
-    while orphans := db.execute(
+    find_orphans = (
         'SELECT "table", json_group_array(rowid) FROM pragma_foreign_key_check GROUP BY 1'
-    ):
+    )
+    while orphans := db.execute(find_orphans):
         for table, rowids in orphans:
             db.connection.execute(
                 f"DELETE FROM {table} WHERE rowid IN (SELECT value FROM json_each(?))", (rowids,)

@@ -30,9 +30,8 @@ def verify(source: str, on_progress: OnProgress = ignore) -> Verified:
     with reporting(f"verify {source}"):
         if Path(source, volume.DATABASE).exists():
             with closing(lock(Path(source))):
-                if (
-                    lost := damaged_log.count_ignored_commits(Path(source))
-                ) >= damaged_log.MIN_LOST:
+                lost = damaged_log.count_ignored_commits(Path(source))
+                if lost >= damaged_log.MIN_LOST:
                     remedy = (
                         "save the earlier ones with `anvilmq admin salvage`, or restore a backup"
                     )

@@ -320,9 +320,8 @@ class Dispatcher:
     ) -> None:
         """Undo the turns that a plan took for unused slots, so that only the pools that received a job move to the back."""
         pools = map(self._by_handle.get, dict.fromkeys([slot.handle for slot in offered]))
-        ring = state.ring = {
-            pool: None for pool in pools if pool is not None and pool in state.ring
-        } | state.ring
+        offered_pools = {pool: None for pool in pools if pool is not None and pool in state.ring}
+        ring = state.ring = offered_pools | state.ring
         for pool in map(self._by_handle.get, dict.fromkeys([item.slot.handle for item in started])):
             if pool is not None and pool in ring:
                 pool.consecutive = 0

@@ -200,9 +200,9 @@ class Inbox:
 
     def _keeps_gathering(self, writes: list[Item]) -> bool:
         """Return whether completions can wait for a later commit than these writes."""
-        if self._memory.watches or (
-            self._deferred and self._clock.monotonic_ms() >= self._gather_until_ms
-        ):
+        if self._memory.watches:
+            return False
+        if self._deferred and self._clock.monotonic_ms() >= self._gather_until_ms:
             return False
         return bool(writes) and all(_can_overtake_completions(item.command) for item in writes)
 

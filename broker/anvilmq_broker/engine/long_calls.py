@@ -114,10 +114,10 @@ class LongCalls:
             item = self._expensive.popleft()
             if not self._block(item):
                 yield item
+                if not in_time():
+                    return
                 # `must_wait` does not know about a bulk add until it has been committed.
-                if not in_time() or any(
-                    isinstance(outcome, BulkAccepted) for _, outcome in self._outcomes
-                ):
+                if any(isinstance(outcome, BulkAccepted) for _, outcome in self._outcomes):
                     return
 
     def take_all(self) -> list[Item]:

@@ -172,9 +172,9 @@ class Reader:
         )
 
     def _annotate_flow(self, response: QueryResult) -> QueryResult:
-        if not isinstance(response, FlowFound) or not any(
-            count for state, count in response.counts.items() if state not in TERMINAL
-        ):
+        if not isinstance(response, FlowFound):
+            return response
+        if not any(count for state, count in response.counts.items() if state not in TERMINAL):
             return response
         blocked = {item.job.number: item for item in self._store.blocked_jobs()}
         return (

@@ -68,9 +68,8 @@ class Reloaded(Generic[T]):
     def current(self) -> T:
         """Return the last valid value, after reloading the files if they have changed. This is thread-safe."""
         with self._lock:
-            if (state := self._state()) != self._seen or (
-                self.failed and time.monotonic() >= self._retry_at_s
-            ):
+            state = self._state()
+            if state != self._seen or (self.failed and time.monotonic() >= self._retry_at_s):
                 self._seen = state
                 try:
                     self._load()

@@ -39,9 +39,8 @@ def spare(
     """
     spared, waiting = set[int](), set[int]()
     for job in jobs:
-        if (job.graph_flags & CLEANUP and job.number != target) or parents.get(
-            job.number
-        ) in spared:
+        is_spared_cleanup = job.graph_flags & CLEANUP and job.number != target
+        if is_spared_cleanup or parents.get(job.number) in spared:
             spared.add(job.number)
     for job in reversed(jobs):
         # A caller does not wait for the graph that it called.

@@ -21,9 +21,9 @@ _STEP_STATES: Final = (*_FLOW_STATES, '"skipped"', '"removed"')
 def impossible(spec: TemplateSpec, *, states_only: bool = False) -> Iterator[Rejection]:
     """Yield a rejection for each comparison in a valid template that can never match."""
     for index, node in enumerate(spec.nodes):
-        for path, when in (
-            node.step.when.comparisons.items() if node.step and node.step.when else ()
-        ):
+        if not node.step or not node.step.when:
+            continue
+        for path, when in node.step.when.comparisons.items():
             for name, document in when.documents.items():
                 source = _source(document, spec.parameters)
                 if source is None or (states_only and not source.enum_json):

@@ -256,9 +256,8 @@ def build_tree(
     def select(number: int, depth: int) -> None:
         selected.append(number)
         for child, queue in children.get(number, ())[: query.max_children] if depth > 1 else ():
-            if len(selected) < MAX_TREE_NODES + (top in steps) and queue_scope.allowed(
-                queue, query.allowed
-            ):
+            has_room = len(selected) < MAX_TREE_NODES + (top in steps)
+            if has_room and queue_scope.allowed(queue, query.allowed):
                 select(child, depth - 1)
 
     select(top, query.depth)

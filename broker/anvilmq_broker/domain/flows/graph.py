@@ -214,9 +214,8 @@ def _check_options(node: NewNode) -> None:
     for path, comparison in step.when.comparisons.items() if step.when else ():
         _check_comparison(comparison, path)
     if step.kind is StepKind.FOR_EACH:
-        if not step.for_each.lstrip().startswith(b"[") and not substitution.is_placeholder(
-            step.for_each
-        ):
+        is_array = step.for_each.lstrip().startswith(b"[")
+        if not is_array and not substitution.is_placeholder(step.for_each):
             raise _Invalid(
                 "for_each_json", "the value must be an array, or a placeholder that refers to one"
             )

@@ -73,9 +73,8 @@ def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejecti
                 return _invalid_declaration(
                     value_path, f"must be {_type(parameter).name}, encoded as JSON"
                 )
-        if parameter.default_json is not None and not _is_allowed(
-            parameter, _decode(parameter.default_json)
-        ):
+        default_json = parameter.default_json
+        if default_json is not None and not _is_allowed(parameter, _decode(default_json)):
             return _invalid_declaration(
                 f"{path}.default_json", f"must be one of {_allowed_values(parameter)}"
             )
@@ -154,9 +153,8 @@ def defaults_used(parameters: Sequence[Parameter], given_json: str) -> str:
         if defaults and given_json
         else {}
     )
-    return msgspec.json.encode(
-        {name: value for name, value in defaults.items() if name not in given}
-    ).decode()
+    applied = {name: value for name, value in defaults.items() if name not in given}
+    return msgspec.json.encode(applied).decode()
 
 
 def check_names(

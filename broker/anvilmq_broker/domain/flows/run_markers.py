@@ -21,9 +21,8 @@ from anvilmq_broker.domain.messages.graphs import Step
 def mark(run: Run, *inputs: object) -> Run:
     """Return a run whose ID and time are markers. They are a hash of the inputs, so no input can contain them."""
     values = run.values()
-    digest = hashlib.sha256(
-        msgspec.msgpack.encode((values["run.date"], run.id == DRY_RUN, inputs))
-    ).hexdigest()
+    encoded = msgspec.msgpack.encode((values["run.date"], run.id == DRY_RUN, inputs))
+    digest = hashlib.sha256(encoded).hexdigest()
     # The prefixes are not hexadecimal digits, so a match cannot begin in the text before a marker.
     run_id = DRY_RUN if run.id == DRY_RUN else f"I{digest}"[: len(run.id)]
     return replace(run, id=run_id, time=f"T{digest}"[: len(values["run.time"])])

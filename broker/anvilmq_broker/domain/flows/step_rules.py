@@ -243,9 +243,8 @@ def missing_result_warning(name: str, when: Condition, sources: Mapping[str, Sou
     guarded = {
         one.value for one in lists if any(option.strip() == "null" for option in one.options)
     }
-    for reference in references.results_in(
-        *(one.value for one in lists if one.value not in guarded)
-    ):
+    unguarded = (one.value for one in lists if one.value not in guarded)
+    for reference in references.results_in(*unguarded):
         if reference.step in sources and not sources[reference.step].stored[0]:
             return (
                 f"the condition of step {name!r} compared null, because step {reference.step!r} returned no result; "
@@ -467,9 +466,8 @@ def check_result_inputs(used: Sequence[Reference], steps: Sequence[Outcome]) -> 
         for reference in used
         if reference.part == "result" and not reference.optional
     }
-    if missing := next(
-        (step for step in steps if step.name in required and not step.completed), None
-    ):
+    incomplete = (step for step in steps if step.name in required and not step.completed)
+    if missing := next(incomplete, None):
         return f"step {missing.name!r} {missing.verb}; write '$(steps.{missing.name}.result?)' to get null instead"
     sources = {reference.source for reference in used}
     size = sum(step.result_bytes for step in steps if step.name in sources)

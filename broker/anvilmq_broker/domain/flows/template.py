@@ -108,9 +108,8 @@ def content_hash(spec: TemplateSpec) -> str:
 
 def check(spec: TemplateSpec, bounds: limits.Limits) -> Rejection | None:
     """Return a rejection if the template is invalid or too large."""
-    if (
-        rejection := parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)
-    ) is not None:
+    rejection = parameters.check(spec.parameters) or flow.check_size(spec.nodes, bounds)
+    if rejection is not None:
         return rejection
     if len(_canonical(spec)) > MAX_BYTES:
         return _too_large("template", "the template", "reduce its job data")
@@ -138,9 +137,8 @@ def check(spec: TemplateSpec, bounds: limits.Limits) -> Rejection | None:
         return replace(rejection, reason="TEMPLATE_INVALID")
     for index, node in enumerate(spec.nodes):
         # `graph.check` has validated the payloads of steps.
-        for field, problem in _problems(
-            node.job if node.step is None else replace(node.job, data=b""), known
-        ):
+        job = node.job if node.step is None else replace(node.job, data=b"")
+        for field, problem in _problems(job, known):
             return invalid(f"{path_by_key(spec.nodes, index)}.job.{field}", problem)
     return None
 
@@ -195,10 +193,10 @@ def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Ups
     """Create or update a template, with the same ownership and idempotency rules as a scheduler (rule 6.7)."""
     # A template that an earlier release accepted can be applied again, and carries a warning
     # instead.
-    if not _is_same_source(stored, command) and (
-        impossible := next(conditions.impossible(command.spec), None)
-    ):
-        return impossible
+    if not _is_same_source(stored, command):
+        impossible = next(conditions.impossible(command.spec), None)
+        if impossible:
+            return impossible
     if stored is None:
         created = Template(
             command.name, command.spec, content_hash(command.spec), now_ms, now_ms, command.owner
@@ -330,9 +328,8 @@ def describe_version(name: str, current: Template | None, required: str) -> str:
 def target_parameters(target: FlowTarget, run: Run) -> str | Rejection:
     """Return a scheduler's flow parameters with the `$(run.*)` placeholders substituted."""
     try:
-        return substitution.render_json(
-            (target.parameters_json or "{}").encode(), run.values()
-        ).decode()
+        document = (target.parameters_json or "{}").encode()
+        return substitution.render_json(document, run.values()).decode()
     except SubstitutionError as error:
         return Rejection(
             "PARAMETER_INVALID", f"parameters_json: {error}", "parameters_json", {"parameter": ""}

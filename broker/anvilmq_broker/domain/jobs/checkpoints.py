@@ -227,9 +227,9 @@ def fail_try(
     stored: Checkpoint | None, item: NewStep, policy: backoff.Backoff, spread: float, now_ms: int
 ) -> Checkpoint:
     """Record a failed try of a step, and start its backoff unless it was the last (rule 10.7)."""
-    if stored is not None and (
-        stored.status is Status.FAILED or stored.details.tries >= item.details.tries
-    ):
+    if stored is not None and stored.status is Status.FAILED:
+        return stored
+    if stored is not None and stored.details.tries >= item.details.tries:
         return stored
     error, started_at_ms = item.details.error or ErrorInfo(), now_ms - item.details.duration_ms
     failed = FailedTry(

@@ -65,9 +65,9 @@ class Condition(Value, frozen=True):
     @property
     def comparisons(self) -> dict[str, Condition]:
         """Each comparison, by its field path in the step."""
-        return {
-            f"when.{self.list_name}[{index}]": part for index, part in enumerate(self.parts)
-        } or {"when": self}
+        if not self.parts:
+            return {"when": self}
+        return {f"when.{self.list_name}[{index}]": part for index, part in enumerate(self.parts)}
 
     @property
     def documents(self) -> dict[str, bytes]:

@@ -30,11 +30,12 @@ def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueCo
         return rejections.owned_by_crd(command.queue, current.owner, "edit", "queue")
     changes = {field: getattr(command.settings, field) for field in command.fields}
     updated = _with_settings(current, replace(current.settings, **changes))
-    if rejection := dead_letters.check(
-        command.queue, updated.settings
-    ) or dead_letters.check_access(
+    if rejection := dead_letters.check(command.queue, updated.settings):
+        return rejection
+    rejection = dead_letters.check_access(
         command.queue, current.settings, updated.settings, command.dead_letter_queues
-    ):
+    )
+    if rejection:
         return rejection
     if command.paused is None:
         return updated
@@ -61,9 +62,10 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
     adopt = command.adopt or current.settings in (DEFAULT.settings, command.settings)
     if command.owner and not current.owner and not adopt:
         return rejections.queue_has_settings(command.queue)
-    if rejection := ownership.check_upsert(
+    rejection = ownership.check_upsert(
         "queue", command.queue, current.owner, command.owner, adopt=adopt
-    ):
+    )
+    if rejection:
         return replace(rejection, field="queue") if rejection.field else rejection
     paused_at_ms = (current.declared_pause_at_ms or now_ms) if command.paused else None
     return replace(

@@ -58,9 +58,8 @@ def applies(job: Job, settings: QueueSettings) -> bool:
 
 def check(queue: str, settings: QueueSettings) -> Rejection | None:
     """Reject incomplete settings, and those whose follow-up job would be a copy of the failed job in the same queue."""
-    if settings.dead_letter_expired and not (
-        settings.dead_letter_queue or settings.dead_letter_job
-    ):
+    has_destination = settings.dead_letter_queue or settings.dead_letter_job
+    if settings.dead_letter_expired and not has_destination:
         field = "config.dead_letter_expired"
         problem = (
             "has no effect without a dead-letter queue or job; name one, or turn this setting off"

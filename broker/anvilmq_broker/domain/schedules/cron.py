@@ -282,10 +282,9 @@ def _resolve_name(name: str, field: _Field) -> int | None:
     # The length check excludes croniter's extensions, such as R for a random value.
     if not field.names or len(name) != 3:
         return None
+    expression = f"* * * {name} *" if field is _MONTH else f"* * * * {name}"
     try:
-        *_, months, weekdays = croniter.expand(
-            f"* * * {name} *" if field is _MONTH else f"* * * * {name}"
-        )[0]
+        *_, months, weekdays = croniter.expand(expression)[0]
     except ValueError:
         return None
     return int(months[0] if field is _MONTH else weekdays[0])

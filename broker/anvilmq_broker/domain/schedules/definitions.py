@@ -76,9 +76,9 @@ def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Reje
 def reanchored(stored: Scheduler, now_ms: int) -> Scheduler:
     """Restart the schedule after a large backward clock step, if that makes the next tick earlier (rule 6.4)."""
     after = scheduler.anchored(stored, now_ms)
-    if after.next_tick_ms is None or (
-        stored.next_tick_ms is not None and stored.next_tick_ms <= after.next_tick_ms
-    ):
+    if after.next_tick_ms is None:
+        return stored
+    if stored.next_tick_ms is not None and stored.next_tick_ms <= after.next_tick_ms:
         return stored
     return after
 

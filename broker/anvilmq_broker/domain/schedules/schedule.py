@@ -245,9 +245,8 @@ class Cron(msgspec.Struct, frozen=True):
         if not 0 <= index < len(fields.hours) * in_hour:
             return None
         minute, second = divmod(index % in_hour, len(fields.seconds))
-        return (fields.hours[index // in_hour] * 60 + fields.minutes[minute]) * 60 + fields.seconds[
-            second
-        ]
+        minute_of_day = fields.hours[index // in_hour] * 60 + fields.minutes[minute]
+        return minute_of_day * 60 + fields.seconds[second]
 
 
 class _WallRange(msgspec.Struct, frozen=True):

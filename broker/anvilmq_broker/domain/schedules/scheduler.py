@@ -242,9 +242,8 @@ def _plan(
     if deadline := scheduler.spec.starting_deadline_ms:
         kept = [tick for tick in ticks if now_ms - _due_ms(scheduler, timing, tick) <= deadline]
         ticks, missed = kept, missed + len(ticks) - len(kept)
-    if scheduler.spec.limit and len(ticks) > (
-        remaining := max(scheduler.spec.limit - scheduler.run_count, 0)
-    ):
+    limit = scheduler.spec.limit
+    if limit and len(ticks) > (remaining := max(limit - scheduler.run_count, 0)):
         # Skipped ticks do not count toward the limit, so leave the remaining ticks for the next
         # loop iteration.
         ticks = ticks[:remaining]

@@ -52,9 +52,8 @@ def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewSt
         raise invalid(
             "kind", "kind and status must be values that this broker knows; upgrade the broker"
         ) from None
-    if (status is Status.PENDING and kind is not Kind.STEP_FAILURE) or (
-        kind is Kind.STEP_FAILURE and not message.tries
-    ):
+    is_failure = kind is Kind.STEP_FAILURE
+    if (status is Status.PENDING and not is_failure) or (is_failure and not message.tries):
         raise invalid("status", "only a STEP_FAILURE can be PENDING, and it needs `tries`")
     details = Details(
         duration_ms=validate.duration(message.duration_ms, "duration_ms"),

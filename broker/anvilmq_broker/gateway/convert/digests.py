@@ -76,9 +76,9 @@ def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | Non
         return field.number, (lambda value: (canonical_content(value),)) if is_message else None
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         return field.number, lambda value: sorted(value.items())
-    return field.number, (
-        lambda value: [canonical_content(item) for item in value]
-    ) if is_message else list
+    if is_message:
+        return field.number, lambda value: [canonical_content(item) for item in value]
+    return field.number, list
 
 
 _NORMALIZERS: Final[dict[str, Callable[[Any], Any]]] = {

@@ -66,9 +66,8 @@ def parse_template(parser: FlowParser, template: pb.FlowTemplate) -> TemplateSpe
             "template.update_policy", "must be UPDATE_POLICY_ALL_RUNS or UPDATE_POLICY_NEW_RUNS"
         )
     pins_runs = template.update_policy == pb.UPDATE_POLICY_NEW_RUNS
-    if (
-        version := validate.plain_text(template.version, "template.version", MAX_VERSION_BYTES)
-    ) and not pins_runs:
+    version = validate.plain_text(template.version, "template.version", MAX_VERSION_BYTES)
+    if version and not pins_runs:
         raise invalid(
             "template.version",
             "needs updatePolicy: NewRuns, so that an edit cannot change a run's version",

@@ -82,9 +82,8 @@ class Watchdog:
         self._checks += 1
         # Restart the count from time to time, to discard protocol overhead and the entries of
         # closed connections.
-        if (not high and self._checks >= _CHECKS_PER_BASELINE) or len(
-            usage.consumed
-        ) > 4 * usage.max_connections:
+        is_baseline_due = not high and self._checks >= _CHECKS_PER_BASELINE
+        if is_baseline_due or len(usage.consumed) > 4 * usage.max_connections:
             self._baseline, usage.consumed = Counter(sockets.bytes_received(self._port)), Counter()
             usage.disconnected, self._checks = set(), 0
         self._lowest_since_shed = min(resident, self._lowest_since_shed)

@@ -318,9 +318,8 @@ async def list_job_logs(
     ref = await find_ref(context, call, request.job_id)
     if request.HasField("skip"):
         skip = validate.number(request.skip, "skip", 0, limits.MAX_INTEGER)
-        lines = (
-            await context.query(ListJobLogs(ref, retention.LOG_LINES_KEPT, after), LogPage)
-        ).lines
+        whole_log = await context.query(ListJobLogs(ref, retention.LOG_LINES_KEPT, after), LogPage)
+        lines = whole_log.lines
         return pb.ListJobLogsResponse(
             lines=map(log_line_message, lines[skip : skip + size]), total=len(lines)
         )

@@ -119,9 +119,8 @@ async def _list_range(
         )
         messages = [scheduler_message(record) for record in page.schedulers if record.name == name]
         response.schedulers.extend(messages)
-        if (
-            size := size + sum(message.ByteSize() for message in messages)
-        ) > limits.MAX_FRAME_BYTES:
+        size += sum(message.ByteSize() for message in messages)
+        if size > limits.MAX_FRAME_BYTES:
             break
     return response
 

@@ -319,9 +319,8 @@ async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> li
         if unscoped(worker.identity.worker_id) != worker_id:
             continue
         queues = [queue for pool in worker.pools for queue in pool.queues]
-        if unauthorized := [
-            queue for queue in queues if not call.caller.allows(call.scopes, queue)
-        ]:
+        unauthorized = [queue for queue in queues if not call.caller.allows(call.scopes, queue)]
+        if unauthorized:
             denied += unauthorized
         elif worker.session:
             sessions.append(worker.identity.worker_id)

@@ -137,9 +137,10 @@ class FrameBuffer:
                 # A job with its payload and attempts can fill a whole frame.
                 job = self._setbacks.popleft()
                 self.backlog_bytes -= job.ByteSize()
-                (
-                    frame.failures if job.state == types_pb2.JOB_STATE_FAILED else frame.stalls
-                ).append(job)
+                if job.state == types_pb2.JOB_STATE_FAILED:
+                    frame.failures.append(job)
+                else:
+                    frame.stalls.append(job)
         return frame.SerializeToString(), sent
 
     def _take_settled(self, frame: pb.WorkResponse, remaining: int) -> int:

@@ -58,9 +58,8 @@ class Reports:
         """Flush the buffered reports of these attempts. The engine would reject them after the settlement."""
         if self._attempts:
             for item in items:
-                if (
-                    attempt := self._attempts.pop(item.token, None)
-                ) is not None and attempt.buffered is not None:
+                attempt = self._attempts.pop(item.token, None)
+                if attempt is not None and attempt.buffered is not None:
                     self._send(attempt.buffered)
 
     async def wait(self) -> None:

@@ -44,9 +44,9 @@ def install(data_dir: Path) -> None:
             return
         for position in positions:
             path = args[position] if position < len(args) else None
-            if isinstance(path, (str, bytes, os.PathLike)) and (_real(path) + os.sep).startswith(
-                protected_prefix
-            ):
+            if not isinstance(path, (str, bytes, os.PathLike)):
+                continue
+            if (_real(path) + os.sep).startswith(protected_prefix):
                 raise ForbiddenAccess(
                     f"{event} of {os.fsdecode(path)}: only the driver may access the open database"
                 )

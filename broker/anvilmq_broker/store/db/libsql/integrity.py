@@ -57,9 +57,8 @@ def find_damage(database: Path) -> list[str]:
     problems: list[str] = []
     try:
         with closing(drivers.connect_read_only(database)) as connection:
-            for (name,) in connection.execute(
-                "SELECT name FROM sqlite_schema WHERE type = 'table'"
-            ):
+            tables = connection.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")
+            for (name,) in tables:
                 output = connection.execute(f"PRAGMA quick_check('{name}')")
                 problems += [message for (message,) in output if message != "ok"]
     except Corrupt as error:

@@ -272,9 +272,8 @@ def check_mount(directory: Path, allowed: str, mountinfo: str | None = None) -> 
             return None
         mountinfo = Path("/proc/self/mountinfo").read_text("utf-8", "replace")
     kind = _file_system(directory.resolve(), mountinfo)
-    if kind.split(".")[0] in NETWORK_FILE_SYSTEMS and kind not in map(
-        str.strip, allowed.split(",")
-    ):
+    is_network = kind.split(".")[0] in NETWORK_FILE_SYSTEMS
+    if is_network and kind not in map(str.strip, allowed.split(",")):
         raise StartupError(
             "file_system_unsafe",
             f"{directory} is on {kind}, where locking and fsync are unreliable: use a block volume, or accept the risk "

@@ -37,9 +37,10 @@ class Vacuum:
         """Set the autovacuum options that each table lacks. Values that an administrator has set are kept."""
         for table, options in self._db.execute(f"SELECT relname, reloptions {self._from_tables}"):
             present = {option.partition("=")[0] for option in options or ()}
-            if missing := [
+            missing = [
                 f"{name} = {value}" for name, value in _TABLE_OPTIONS.items() if name not in present
-            ]:
+            ]
+            if missing:
                 self._db.execute(f"ALTER TABLE {table} SET ({', '.join(missing)})")
 
     def analyze_grown_tables(self) -> None:
@@ -65,9 +66,10 @@ class Vacuum:
             "Size of each PostgreSQL table with its indexes.",
             "table",
         )
-        for table, dead, size in self._db.execute(
+        table_statistics = self._db.execute(
             f"SELECT relname, pg_stat_get_dead_tuples(oid), pg_total_relation_size(oid) {self._from_tables}"
-        ):
+        )
+        for table, dead, size in table_statistics:
             dead_rows.set(dead, (table,))
             sizes.set(size, (table,))
         transactions = Gauge(

@@ -73,7 +73,6 @@ class StdlibConnection(Connection):
     def _fetch(self, sql: str, args: Sequence[Scalar]) -> list[Row]:
         connection: sqlite3.Connection = self._inner
         if _NEEDS_NAMED_ARGUMENTS and "?1" in sql:
-            return connection.execute(
-                sql, {str(number): arg for number, arg in enumerate(args, 1)}
-            ).fetchall()
+            named_args = {str(number): arg for number, arg in enumerate(args, 1)}
+            return connection.execute(sql, named_args).fetchall()
         return connection.execute(sql, args).fetchall()

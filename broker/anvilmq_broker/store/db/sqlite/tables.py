@@ -29,9 +29,10 @@ class SqliteTables:
         """Return all tables, each after the tables that it references."""
         query = self._connection.execute
         order = TopologicalSorter[str]()
-        for (name,) in query(
+        table_names = query(
             "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
-        ):
+        )
+        for (name,) in table_names:
             parents = query('SELECT "table" FROM pragma_foreign_key_list(?)', (name,))
             order.add(name, *(parent for (parent,) in parents if parent != name))
         return [

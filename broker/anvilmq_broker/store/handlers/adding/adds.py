@@ -39,9 +39,8 @@ _deduplication_of: Final = attrgetter("deduplication")
 def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
     """Execute consecutive AddJobs commands in order."""
     results: list[Applied] = []
-    for deduplicates, run in groupby(
-        group, lambda command: any(map(_deduplication_of, command.jobs))
-    ):
+    runs = groupby(group, lambda command: any(map(_deduplication_of, command.jobs)))
+    for deduplicates, run in runs:
         batches = list(run)
         results += _add_batches(tx, batches) if deduplicates else batch_writer.add_jobs(tx, batches)
     return results
@@ -229,9 +228,8 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
 
     def _drop(self, new: NewJob, entry: Earlier) -> None:
         self._earlier.append(entry)
-        self._counts[new.queue][
-            "deduplicated" if entry.matched_by is MatchedBy.DEDUPLICATION else "existing"
-        ] += 1
+        counter = "deduplicated" if entry.matched_by is MatchedBy.DEDUPLICATION else "existing"
+        self._counts[new.queue][counter] += 1
         self._duplicates.append((new, entry))
 
     def _replace(self, index: int, job: Job) -> None:

@@ -70,9 +70,8 @@ class AddJobsWriter(JobWriter):
         db = self._tx.db
         producer_ids = {command.producer_id for command in group if command.producer_id}
         if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
-            for producer, seq, response in db.run_each(
-                "get_producers", sorted({*unknown, *map(unscoped, unknown)})
-            ):
+            names = sorted({*unknown, *map(unscoped, unknown)})
+            for producer, seq, response in db.run_each("get_producers", names):
                 self._responses[producer] = (seq, _unpack_response(response))
         keyed = [new for command in group for new in command.jobs if new.key or new.custom_id]
         self._keyed = bool(keyed)
@@ -119,10 +118,10 @@ class AddJobsWriter(JobWriter):
                 if isinstance(ref, Rejection)
                 else Earlier(index, ref, self._state_of(ref), MatchedBy.RECEIPT)
             )
-        if match := new.custom_id and (
-            siblings.ids.get((new.queue, new.custom_id)) or self.find_custom_id(new)
-        ):
-            return Earlier(index, match.ref, match.state, MatchedBy.CUSTOM_ID)
+        if new.custom_id:
+            match = siblings.ids.get((new.queue, new.custom_id)) or self.find_custom_id(new)
+            if match:
+                return Earlier(index, match.ref, match.state, MatchedBy.CUSTOM_ID)
         return None
 
     def flush(self) -> None:

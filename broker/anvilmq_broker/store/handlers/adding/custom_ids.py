@@ -34,9 +34,8 @@ def load(tx: Transaction, jobs: Iterable[NewJob]) -> dict[Key, Match]:
     }
     matches: dict[Key, Match] = {}
     released = []
-    for queue_id, custom_id, number, created_ms, state, finished_at, prune_at in (
-        tx.db.run_rows("find_custom_ids", sorted(keys)) if keys else ()
-    ):
+    rows = tx.db.run_rows("find_custom_ids", sorted(keys)) if keys else ()
+    for queue_id, custom_id, number, created_ms, state, finished_at, prune_at in rows:
         if finished_at is not None and prune_at is None:
             prune_at = finished_at + tx.rules(count_key(queue_id, state)).age_ms(state)
         if prune_at is not None and prune_at == finished_at:

@@ -263,9 +263,8 @@ class JobWriter:
                 )
                 job, queue = shape.job, shape.queue
                 ready_at, is_due = job.ready_at_ms, job.state is State.WAITING
-                if job.expires_at_ms and lifecycle.has_expired(
-                    job.starts, job.expires_at_ms, tx.now_ms
-                ):
+                expires_at_ms = job.expires_at_ms
+                if expires_at_ms and lifecycle.has_expired(job.starts, expires_at_ms, tx.now_ms):
                     is_due = False
                 # Call can_start_directly even for a delayed job. It loads the queue's next ready
                 # time if necessary, which must happen before any rows are buffered for that queue.

@@ -49,9 +49,8 @@ class Validator:
                 return flow.with_node_path(rejection, nodes, index, field)
             if not bounded:
                 continue
-            if (
-                full := self._writer.check_capacity(new.queue, self._queues[new.queue])
-            ) is not None:
+            full = self._writer.check_capacity(new.queue, self._queues[new.queue])
+            if full is not None:
                 return full
             self._queues[new.queue] += 1
         return None

@@ -53,21 +53,20 @@ def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Release the singleton keys of finished jobs, and set when their other idempotency keys expire (rule 2.1)."""
     if singletons := [(*_key_of(tx, job), job.number) for job in jobs if job.key and job.singleton]:
         tx.db.run_rows("free_receipts", singletons)
-    if retained := [
-        (*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton
-    ]:
+    retained = [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]
+    if retained:
         tx.db.run_rows("set_receipt_expiries", retained, tx.now_ms)
 
 
 def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Reacquire the singleton keys of retried jobs, and keep their other receipts from expiring."""
-    if singletons := [
+    singletons = [
         (*_key_of(tx, job), job.number, job.created_ms) for job in jobs if job.key and job.singleton
-    ]:
+    ]
+    if singletons:
         tx.db.run_rows("reacquire_keys", singletons, tx.now_ms, b"")
-    if retained := [
-        (*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton
-    ]:
+    retained = [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]
+    if retained:
         tx.db.run_rows("clear_receipt_expiries", retained)
 
 
@@ -77,9 +76,8 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
     if not singletons:
         return {}
     holders: dict[tuple[int, str, str], JobRef] = {}
-    for queue_id, name, key, *columns in tx.db.run_rows(
-        "get_receipts", [key for key, _ in singletons]
-    ):
+    rows = tx.db.run_rows("get_receipts", [key for key, _ in singletons])
+    for queue_id, name, key, *columns in rows:
         held = job_rows.to_receipt(columns, tx.queue_name(queue_id), name, key)
         if held.live(tx.now_ms):
             holders[queue_id, name, key] = JobRef(held.number, held.job_created_ms)

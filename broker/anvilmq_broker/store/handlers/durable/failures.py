@@ -89,9 +89,8 @@ def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[
 
     The handler has taken another path, so a retry of its whole flow must not run those calls again.
     """
-    stored = checkpoint_rows.load(
-        tx.db, [node.number for node in nodes if node.durable], steps=False
-    ).values()
+    durable_numbers = [node.number for node in nodes if node.durable]
+    stored = checkpoint_rows.load(tx.db, durable_numbers, steps=False).values()
     calls = (
         call
         for calls in stored
@@ -134,9 +133,8 @@ def reset(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 def reset_time_limits(tx: Transaction, jobs: Sequence[Job]) -> None:
     """Let the time for each job's compensation start again with its next run."""
-    for number, stored in checkpoint_rows.load(
-        tx.db, [job.number for job in jobs], steps=False
-    ).items():
+    numbers = [job.number for job in jobs]
+    for number, stored in checkpoint_rows.load(tx.db, numbers, steps=False).items():
         limits = (old for old in stored if old.kind is Kind.COMPENSATION)
         checkpoint_rows.put(
             tx.db, [(number, replace(old, status=Status.DONE, due_at_ms=0)) for old in limits]

@@ -39,13 +39,10 @@ def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
     # A wait for a message is over once it has consumed one, so it has no bearing on later messages.
     accepting = (wait for wait in stored if checkpoints.accepts(wait, sent))
     waits = [checkpoints.as_of(wait, at_ms) for wait in accepting]
-    state, late = (
-        view.reported_state(job, tx.now_ms),
-        not command.message_id and _all_timed_out(waits),
-    )
-    if earlier := next(
-        (other for other in inbox if (other.kind, other.name) == (sent.kind, sent.name)), None
-    ):
+    state = view.reported_state(job, tx.now_ms)
+    late = not command.message_id and _all_timed_out(waits)
+    same_name = (other for other in inbox if (other.kind, other.name) == (sent.kind, sent.name))
+    if earlier := next(same_name, None):
         if (earlier.value, earlier.content_type, earlier.signal) == (
             sent.value,
             sent.content_type,
@@ -56,9 +53,8 @@ def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
         return Applied(conflict(job, sent.name), [])
     if job.terminal:
         return Applied(rejections.job_state(job, "unfinished jobs"), [])
-    if (
-        rejection := checkpoints.check_signals(checkpoints.Usage().plus([*inbox, sent]))
-    ) is not None:
+    rejection = checkpoints.check_signals(checkpoints.Usage().plus([*inbox, sent]))
+    if rejection is not None:
         return Applied(rejection, [])
     is_awaited = any(map(checkpoints.is_awaited, waits))
     effects = suspensions.wake(tx, [job]) if is_awaited else []

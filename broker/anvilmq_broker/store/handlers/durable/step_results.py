@@ -85,9 +85,9 @@ class _Outcomes:
         if (rejection := self._ledger.save(number, stored, after)) is not None:
             return rejection
         if item.kind in (Kind.STEP, Kind.STEP_FAILURE):
-            self._counts[
-                account.queue_id, item.kind is Kind.STEP_FAILURE, after.status is Status.PENDING
-            ] += 1
+            is_failure = item.kind is Kind.STEP_FAILURE
+            is_pending = after.status is Status.PENDING
+            self._counts[account.queue_id, is_failure, is_pending] += 1
             if after.status is Status.PENDING:
                 self._log_retry(number, after)
         elif item.kind is Kind.LATE_BRANCH:

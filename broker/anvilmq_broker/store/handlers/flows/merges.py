@@ -39,9 +39,8 @@ def merge(tx: Transaction, command: MergeFlow) -> Applied:
     root = target.flow or target.ref
     if existing is not None:
         return Applied(MergedFlow(root, target.ref, target.state, existing, existing=True), [])
-    if isinstance(
-        nodes := flows.composer(tx, command.allowed).prepare(command.nodes, "children"), Rejection
-    ):
+    nodes = flows.composer(tx, command.allowed).prepare(command.nodes, "children")
+    if isinstance(nodes, Rejection):
         return Applied(nodes, [])
     writer, command = JobWriter(tx), replace(command, nodes=nodes)
     rejection = flow.check_target(target, command) or _check_size(tx, target, command.nodes)
@@ -114,9 +113,8 @@ def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow)
         calls.record(
             tx, target, {key: JobRef(first + index, tx.now_ms) for key, index in tops.items()}
         )
-        for graph in sorted(
-            {node.parent for node in nodes if node.step and node.step.template} - {-1}
-        ):
+        graphs = {node.parent for node in nodes if node.step and node.step.template}
+        for graph in sorted(graphs - {-1}):
             template_uses.begin_without_template(
                 tx.db, first + graph, (node for node in nodes if node.parent == graph)
             )
