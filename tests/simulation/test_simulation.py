@@ -61,7 +61,6 @@ async def test_random_histories_use_every_rpc_and_job_option_without_a_fault():
     for seed in range(MOST_HISTORIES):
         if seed < FEWEST_HISTORIES or unused:
             unused -= set(features_used(await run([seed])))
-            print(seed, unused if len(unused) < 8 else len(unused))
     assert unused == set()
 
 

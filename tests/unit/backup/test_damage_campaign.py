@@ -1,13 +1,13 @@
 """After random damage, salvage keeps each outcome or reports the change. ANVILMQ_TEST_DAMAGE_TRIALS sets the size."""
 
+import os
 from collections import Counter
 
 import pytest
 
-from tests.support import thorough
 from tests.unit.backup.damage_campaign import Campaign
 
-TRIALS = thorough.size("ANVILMQ_TEST_DAMAGE_TRIALS", 8)
+TRIALS = int(os.environ.get("ANVILMQ_TEST_DAMAGE_TRIALS", "16"))
 
 
 @pytest.mark.timeout(120 + 5 * TRIALS)

@@ -31,6 +31,10 @@ SETTINGS = st.fixed_dictionaries(
 )
 
 
+def is_suspect(job):
+    return not job.terminal and job.stalled >= (1 if job.policy.max_stalled == 1 else 2)
+
+
 class GroupMachine(FlowMachine):
     def __init__(self):
         super().__init__()
@@ -128,7 +132,10 @@ class GroupMachine(FlowMachine):
             active[group] += 1
         for (queue, group_id), members in waiting.items():
             if group_id and members and sum(one.delivery.queue == queue for one in started) < idle.get(queue, 0):
-                assert not self._may_start(members[0], active[queue, group_id]), "a group is stuck"
+                head = members[0]
+                # Rule 1.14: a job that is suspected of crashing its worker waits while the worker has another one.
+                if not (is_suspect(head) and sum(map(is_suspect, jobs.values())) > 1):
+                    assert not self._may_start(head, active[queue, group_id]), "a group is stuck"
 
     def _may_start(self, head, active):
         group, settings, now_ms = (head.queue, head.group_id), self._settings[head.queue], self._time.now_ms()
