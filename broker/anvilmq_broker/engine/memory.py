@@ -300,7 +300,7 @@ class Memory:
         if iteration.reaped:
             self.leases.end_all(token for token in iteration.reaped if token not in out.kept_leases)
         iteration.notices.before += out.notices()
-        # Answer the long-polling ClaimJobs calls that this batch has served.
+        # Respond to the long-polling ClaimJobs calls that this batch has served.
         for waiting, started in iteration.claims.items():
             response = Claimed(started)
             iteration.responses += [

@@ -205,7 +205,7 @@ def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding
         remedy = "Upgrade the older one to use all features."
         yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
     # An older broker omits these reports without any error, so warn here. The run_times feature
-    # stands in for them, because it arrived in the same release.
+    # represents them, because it arrived in the same release.
     if "run_times" not in info.features:
         missing = (
             "notices of failed backfills, metrics by job name, run IDs in the audit log, and reports of a run's time, "

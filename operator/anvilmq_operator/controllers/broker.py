@@ -151,7 +151,7 @@ class _Reconciliation:
                 # Choosing the image may have written the Broker's status.
                 observed = msgspec.structs.replace(observed, broker=self._resource)
             # A backup precedes a change of image. Change nothing while it runs, because a restart
-            # would end it. If the pod lacks the backup's location, go on, so that it gets that.
+            # would end it. If the pod lacks the backup's location, continue, so that it gets one.
             spec = self._broker.spec
             if upgrade.is_backing_up and image_changes.has_backup_location(observed, spec):
                 break

@@ -184,7 +184,7 @@ class Notices:
         """Ask a healthy broker which templates and FlowRuns have a stuck run, at most once per notice interval.
 
         A run is stuck if one of its jobs has no worker, or its worker reports no progress. The
-        answer is stored in each resource's `subject`. Schedulers are left out, because their
+        result is stored in each resource's `subject`. Schedulers are omitted, because their
         conditions already report stuck runs.
         """
         broker = state.resources.get(_broker_key(namespace))

@@ -123,7 +123,7 @@ class PodAttempt:
     async def _read_job(self) -> types_pb2.Job:
         """Read the job from the broker and return it. Also set `_store_labels` and `_lineage`.
 
-        The store labels hold the ID of the broker's database, and go on each Job. The lineage is
+        The store labels hold the ID of the broker's database, and each Job has them. The lineage is
         the path from the flow's root down to this job. Attempts that start together share the reads
         for both.
         """

@@ -28,7 +28,7 @@ async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, 
     A pinned run keeps the version of the FlowTemplate that it started with, whose handlers the
     operator saves in a ControllerRevision. `owner` has the template's name and UID. Raises Release,
     which requeues the job, if the operator has yet to publish the handler, and HandlerRemoved if it
-    is gone for good. Also raises KubeError or AnvilError.
+    no longer exists. Also raises KubeError or AnvilError.
     """
     namespace = cluster.pool.namespace
     since = cluster.now()

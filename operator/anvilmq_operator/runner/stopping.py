@@ -152,7 +152,7 @@ class Stopping:
         # Look for such jobs among the flow's unfinished pods that no attempt here is following.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
             # Most of these jobs still exist, and run in other runner replicas. Accept a cached
-            # answer of any age, so that the items of a loop do not each ask the broker about them.
+            # result of any age, so that the items of a loop do not each ask the broker about them.
             read = partial(self._is_removed, job_id)
             if await self._cluster.shared.read(("removed", job_id), read, since=-math.inf):
                 unsettled.add(job_id)

@@ -214,7 +214,7 @@ class Runner:
             raise HandlerFailed(f"the stub of step {attempt.path} failed: {error}") from None
 
     async def _send(self, attempt: _Attempt, request: Http) -> object:
-        """Send an HTTP step's request and return its result, or let its stub answer. In a test, a stub is required."""
+        """Send an HTTP step's request and return its result, or its stub's. In a test, a stub is required."""
         if attempt.stub is not None or self._is_test:
             described = http_steps.describe(request, attempt.job, attempt.payload, self._bundle)
             result = await self._run_stub(

@@ -381,7 +381,7 @@ async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: boo
 
     That check is skipped if the caller may access every queue (`call.allowed` is None), so the job
     may not exist. With `notes_flow`, the job's flow is noted for the audit log now, because the
-    call may go on to delete the job.
+    call may then delete the job.
     """
     created_ms, number = validate.job_id(job_id)
     ref = JobRef(number, created_ms)

@@ -152,7 +152,7 @@ def _other_failed_steps(plan: Plan) -> list[Job]:
 
 
 def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
-    """Carry out a checked plan and return its effects. `options`, such as `reset_attempts`, go to `lifecycle.retry`.
+    """Apply a checked plan and return its effects. `options`, such as `reset_attempts`, go to `lifecycle.retry`.
 
     This stores the runs' new concurrency limits and requeues the jobs of each reset. It then takes
     a concurrency slot for each run that cannot queue for one, because a job in it starts at once.
