@@ -116,17 +116,18 @@ class Backlog(NamedTuple):
 
 def encode(spec: Spec[Any]) -> dict[str, Any]:
     """Return the column values of a new row. Raise ValueError if the job's options could let it be added twice."""
+    # Run the app's middleware and encode the job, as an ordinary add does.
     with enqueuing(spec.ref.app.middleware, "add", [spec]) as (_, (prepared,)):
         prepared.require_single("an outbox")
         job = prepared.wire
     policy = job.policy
+    # `receipt_ttl_ms` is how long the broker remembers the idempotency key. The caller's value is
+    # kept only if the caller has also chosen the key.
     if not policy.HasField("receipt_ttl_ms") or not job.idempotency_key:
         policy.receipt_ttl_ms = _RECEIPT_TTL_MS
     if not job.idempotency_key:
-        job.idempotency_key, job.idempotency_mode = (
-            f"outbox:{uuid.uuid4().hex}",
-            types_pb2.IDEMPOTENCY_MODE_RETAIN,
-        )
+        job.idempotency_key = f"outbox:{uuid.uuid4().hex}"
+        job.idempotency_mode = types_pb2.IDEMPOTENCY_MODE_RETAIN
     elif job.idempotency_mode == types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH:
         raise ValueError(
             'idempotency_mode: an outbox needs "retain", because a relay can send a job again'
@@ -135,16 +136,18 @@ def encode(spec: Spec[Any]) -> dict[str, Any]:
         raise ValueError(
             'receipt_ttl: an outbox needs at least "1h", because a relay can send a job again'
         )
+    # Start a background check that reports a row that no relay takes.
     for relay in getattr(spec.ref.app, "relays", ()):
         relay._expect_relay()  # noqa: SLF001
+    # Rows with the same lane are sent in order. A group shares one, and any other job has its own.
     lane_key = f"{job.queue}/{job.group_id}".encode() if job.group_id else uuid.uuid4().bytes
     lane = hashlib.sha256(lane_key).hexdigest()
-    stamp = _STAMP.pack(_STAMP_TAG, current_ms(spec.ref.app))
+    encoded_write_time = _STAMP.pack(_STAMP_TAG, current_ms(spec.ref.app))
     return {
         "queue": job.queue,
         "name": job.name,
         "lane": lane,
-        "job": stamp + job.SerializeToString(),
+        "job": encoded_write_time + job.SerializeToString(),
     }
 
 

@@ -309,9 +309,9 @@ async def backfill(
     """Run a scheduler for each of its ticks in a past range, and wait for the runs."""
     _check_known(options, BackfillOptions)
     check_run_key(options.get("run_key"))
-    for option, bound in (("start", start), ("end", start if end is None else end)):
-        if not isinstance(bound, date):
-            raise TypeError(f"{option} must be a date or a datetime, got {bound!r}")
+    _check_date("start", start)
+    if end is not None:
+        _check_date("end", end)
     try:
         parallel = option_values.integer(options.get("parallel", 1))
     except (TypeError, ValueError) as error:
@@ -325,13 +325,20 @@ async def backfill(
     )
     if options.get("dry_run"):
         return planned
+    # Fail before the first run if the broker is too old to trigger a run for a chosen tick.
     await features.check(
         client.transport(), pb.TriggerSchedulerRequest(tick_at_ms=client.clock.now_ms()), CALL_S
     )
     start_run = partial(client.send, pb.TriggerSchedulerResponse, timeout_s=_OUTAGE_S)
-    return await runner.run(
-        planned, start_run, partial(_wait, client), options.get("on_finish") or (lambda _: None)
-    )
+    wait_for_run = partial(_wait, client)
+    on_finish = options.get("on_finish") or (lambda _: None)
+    return await runner.run(planned, start_run, wait_for_run, on_finish)
+
+
+def _check_date(option: str, value: object) -> None:
+    """Raise TypeError unless an option's value is a date or a datetime."""
+    if not isinstance(value, date):
+        raise TypeError(f"{option} must be a date or a datetime, got {value!r}")
 
 
 async def _wait(client: Client, job_id: str) -> types_pb2.Job:

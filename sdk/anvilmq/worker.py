@@ -415,18 +415,21 @@ def find_strange_queues(
         Whether all of the queues lack handlers, and a message for the user that is empty if all of
         them have handlers.
     """
-    asked, known = dict.fromkeys(asked), dict.fromkeys(job.queue for job in jobs)
+    # `dict.fromkeys` removes duplicates and keeps the order.
+    requested = dict.fromkeys(asked)
+    known = dict.fromkeys(job.queue for job in jobs)
     if not known:
-        return (
-            True,
-            f"{app} has no jobs. Import the modules that define them before starting the worker.",
-        )
-    unknown = [queue for queue in asked if queue not in known and not jobs.find(queue, ANY_NAME)]
+        remedy = "Import the modules that define them before starting the worker."
+        return True, f"{app} has no jobs. {remedy}"
+    # A queue also counts as handled if it has a handler for any job name.
+    unknown = [
+        queue for queue in requested if queue not in known and not jobs.find(queue, ANY_NAME)
+    ]
     if not unknown:
         return False, ""
-    return len(unknown) == len(
-        asked
-    ), f"{app} has no handlers for queue {', '.join(unknown)}. Known queues: {', '.join(known)}"
+    are_all_unknown = len(unknown) == len(requested)
+    problem = f"{app} has no handlers for queue {', '.join(unknown)}"
+    return are_all_unknown, f"{problem}. Known queues: {', '.join(known)}"
 
 
 def _bytes(option: str, size: int | str | None) -> int | None:

@@ -71,34 +71,42 @@ def _variables_from(
     """
     is_env_from = "name" not in item
     if is_env_from:
-        if "secretRef" in item:
-            kind = SECRET
-            source = item["secretRef"]
-        else:
-            kind = CONFIG_MAP
-            source = item.get("configMapRef", {})
-        entries = data_of(
-            bundle, kind, source.get("name", ""), is_optional=source.get("optional", False)
-        )
-        return {
-            item.get("prefix", "") + key: _as_text(value, key) for key, value in entries.items()
-        }
+        return _env_from_variables(item, bundle)
     name = item["name"]
     value_from = item.get("valueFrom")
     if value_from is None:
         return {name: expand(item.get("value", ""), earlier)}
-    for kind, field in ((SECRET, "secretKeyRef"), (CONFIG_MAP, "configMapKeyRef")):
-        if field in value_from:
-            source = value_from[field]
-            value = _entry(
-                bundle,
-                kind,
-                source.get("name", ""),
-                source.get("key", ""),
-                source.get("optional", False),
-            )
-            return {} if value is None else {name: _as_text(value, name)}
+    if "secretKeyRef" in value_from:
+        return _key_ref_variable(name, SECRET, value_from["secretKeyRef"], bundle)
+    if "configMapKeyRef" in value_from:
+        return _key_ref_variable(name, CONFIG_MAP, value_from["configMapKeyRef"], bundle)
     return {name: _downward_value(value_from, pod, container)}
+
+
+def _env_from_variables(item: Fields, bundle: Bundle) -> dict[str, str]:
+    """Return one variable for each key of the Secret or ConfigMap that an `envFrom` entry names."""
+    if "secretRef" in item:
+        kind = SECRET
+        source = item["secretRef"]
+    else:
+        kind = CONFIG_MAP
+        source = item.get("configMapRef", {})
+    is_optional = source.get("optional", False)
+    entries = data_of(bundle, kind, source.get("name", ""), is_optional=is_optional)
+    prefix = item.get("prefix", "")
+    return {prefix + key: _as_text(value, key) for key, value in entries.items()}
+
+
+def _key_ref_variable(name: str, kind: str, key_ref: Fields, bundle: Bundle) -> dict[str, str]:
+    """Return `{name: value}` for a variable that reads one key of a Secret or ConfigMap.
+
+    Return {} if the key is missing and the reference is optional.
+    """
+    is_optional = key_ref.get("optional", False)
+    value = _entry(bundle, kind, key_ref.get("name", ""), key_ref.get("key", ""), is_optional)
+    if value is None:
+        return {}
+    return {name: _as_text(value, name)}
 
 
 def files(volume: Fields, pod: Fields, bundle: Bundle) -> dict[str, File] | None:
@@ -186,13 +194,12 @@ def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
     path = source.get("fieldRef", {}).get("fieldPath", "")
     metadata = pod.get("metadata", {})
     if match := _MAP_ENTRY.fullmatch(path):  # Such as metadata.labels['app'].
-        labels_or_annotations = metadata.get(match[1], {})
-        return str(labels_or_annotations.get(match[2], ""))
+        map_name, key = match.groups()
+        return str(metadata.get(map_name, {}).get(key, ""))
     field = path.removeprefix("metadata.")
     if path in ("metadata.labels", "metadata.annotations"):
-        return "\n".join(
-            f"{key}={_quoted(value)}" for key, value in sorted(metadata.get(field, {}).items())
-        )
+        entries = sorted(metadata.get(field, {}).items())
+        return "\n".join(f"{key}={_quoted(value)}" for key, value in entries)
     if path in ("metadata.name", "metadata.namespace", "metadata.uid"):
         return str(metadata.get(field, ""))
     if path == "spec.serviceAccountName":
@@ -219,21 +226,21 @@ def _resource_value(reference: Fields, pod: Fields, container: Fields) -> str:
     unset limit.
     """
     name = reference.get("containerName")
-    container = next(
-        (one for _, one in pod_checks.containers(pod) if one["name"] == name), container
-    )
-    resources = container.get("resources", {})
-    bound, _, resource = reference.get("resource", "").partition(".")
+    named_containers = (other for _, other in pod_checks.containers(pod) if other["name"] == name)
+    selected_container = next(named_containers, container)
+    resources = selected_container.get("resources", {})
+    limits_or_requests, _, resource = reference.get("resource", "").partition(".")
     quantity = resources.get("limits", {}).get(resource)
-    if bound == "requests":
+    if limits_or_requests == "requests":
         # As in Kubernetes, an unset request defaults to the limit, or to 0 without one.
         quantity = resources.get("requests", {}).get(resource, quantity or 0)
     if quantity is None:
         raise Unresolved(
-            f"resourceFieldRef reads {bound}.{resource}, which is not set; set it, or stub the step"
+            f"resourceFieldRef reads {limits_or_requests}.{resource}, which is not set; "
+            "set it, or stub the step"
         )
     if "$(" in str(quantity):
-        # This is a check before the run, so a reference such as `$(params.memory)` has no number to
-        # convert yet.
+        # The checks before a run also call this function. A reference such as `$(params.memory)`
+        # has not been replaced by then, so there is no number to convert.
         return str(quantity)
     return str(pod_checks.amount(quantity, reference.get("divisor") or 1))

@@ -64,24 +64,22 @@ def unapplied(pod: Mapping[str, Any]) -> Iterator[Unapplied]:
 def _walk(value: Any, schema_path: str, path: str) -> Iterator[Unapplied]:
     """Yield the ignored and the refused fields at any depth inside a value.
 
+    The tables APPLIED and IGNORED map each `schema_path` to space-separated field names.
+
     Args:
-        schema_path: The value's location without indexes, such as `spec.volumes[]`. It is the key
-            of the tables APPLIED and IGNORED, whose values are space-separated field names. A field
-            in neither is refused, unless its value has no effect or APPLIED lacks the key.
+        schema_path: The value's location without indexes, such as `spec.volumes[]`.
         path: The value's location for messages, such as `spec.volumes[cache]`.
     """
     if schema_path in _CONTAINERS:
-        schema_path = (
-            "container"  # Init containers and ordinary ones share their entries in the tables.
-        )
+        # Init containers and ordinary ones share their entries in the tables.
+        schema_path = "container"
     if isinstance(value, list):
         for index, item in enumerate(value):
             if isinstance(item, dict):
                 yield from _walk(item, f"{schema_path}[]", f"{path}[{item.get('name', index)}]")
     elif isinstance(value, dict):
         for field, item in value.items():
-            supports_every_field = schema_path not in APPLIED
-            if supports_every_field or field in APPLIED[schema_path].split():
+            if _is_applied(schema_path, field):
                 yield from _walk(item, f"{schema_path}.{field}", f"{path}.{field}")
             elif field in IGNORED.get(schema_path, "").split():
                 # A bare resource name, such as `cpu`, would not show that a limit is meant.
@@ -89,6 +87,13 @@ def _walk(value: Any, schema_path: str, path: str) -> Iterator[Unapplied]:
                 yield Unapplied(f"{path}.{field}", name, is_refused=False)
             elif not _is_harmless(schema_path, field, item):
                 yield Unapplied(f"{path}.{field}", field, is_refused=True)
+
+
+def _is_applied(schema_path: str, field: str) -> bool:
+    """Return whether a local run applies a field of the object at a path like `spec.volumes[]`."""
+    if schema_path not in APPLIED:
+        return True  # The table lists only the objects that are partly supported.
+    return field in APPLIED[schema_path].split()
 
 
 def _is_harmless(schema_path: str, field: str, value: Any) -> bool:

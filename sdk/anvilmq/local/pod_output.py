@@ -121,17 +121,21 @@ class PodOutput:
         log = self.logs[container]
         results.warn_of_killed_processes(pod, self.notes)
         try:
-            reads_termination_message = source not in results.FROM_LOG
-            if reads_termination_message:
-                return results.from_message(self._job, pod, container, source)
-            if log.last_line is None:
-                raise results.empty_log(pod["metadata"]["name"])
-            line = log.last_line.removesuffix(b"\r")
-            # A cluster's runtime splits very long lines, so after one the last line may be only a
-            # fragment. Pass the longest earlier length to reject the same results as a cluster.
-            return results.from_last_line(self.notes, pod, line, log.longest_earlier, source)
+            if source in results.FROM_LOG:
+                return self._result_from_log(pod, log, source)
+            return results.from_message(self._job, pod, container, source)
         except results.Unusable as error:
             return output.unavailable(self._job, str(error))
+
+    def _result_from_log(self, pod: dict[str, Any], log: ContainerLog, result_from: str) -> object:
+        """Return the result in the last line of a container's log. Raises Unusable."""
+        if log.last_line is None:
+            raise results.empty_log(pod["metadata"]["name"])
+        line = log.last_line.removesuffix(b"\r")
+        # A cluster's runtime splits very long lines, so after one the last line may be only a
+        # fragment. Pass the length of the longest earlier line, so that a local run rejects the
+        # same results as a cluster.
+        return results.from_last_line(self.notes, pod, line, log.longest_earlier, result_from)
 
     def simulate_success(self, result: object) -> None:
         """Record that the main container wrote a stub's result in the step's resultFrom format, and exited with 0.

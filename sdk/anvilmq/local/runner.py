@@ -216,15 +216,22 @@ class Runner:
     async def _send(self, attempt: _Attempt, request: Http) -> object:
         """Send an HTTP step's request and return its result, or its stub's. In a test, a stub is required."""
         if attempt.stub is not None or self._is_test:
-            described = http_steps.describe(request, attempt.job, attempt.payload, self._bundle)
-            result = await self._run_stub(
-                attempt, self._require_stub(attempt), _build_stub_call(attempt, request=described)
-            )
-            # Treat the stub's result as a response body, so that the same limits and decoding
-            # apply.
-            body = ResultBuffer()
-            body.feed(b"" if result is None else msgspec.json.encode(result))
-            return body.result(attempt.job)
+            return await self._send_to_stub(attempt, request)
+        return await self._send_over_network(attempt, request)
+
+    async def _send_to_stub(self, attempt: _Attempt, request: Http) -> object:
+        """Pass an HTTP step's request to its stub, and return the step's result."""
+        described = http_steps.describe(request, attempt.job, attempt.payload, self._bundle)
+        stub = self._require_stub(attempt)
+        call = _build_stub_call(attempt, request=described)
+        result = await self._run_stub(attempt, stub, call)
+        # Treat the stub's result as a response body, so that the same limits and decoding apply.
+        body = ResultBuffer()
+        body.feed(b"" if result is None else msgspec.json.encode(result))
+        return body.result(attempt.job)
+
+    async def _send_over_network(self, attempt: _Attempt, request: Http) -> object:
+        """Send an HTTP step's real request, and return the step's result."""
         from anvilmq.runner.request import HttpHandler
 
         secret_url = http_steps.secret_url(request, self._bundle)

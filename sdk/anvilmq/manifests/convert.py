@@ -119,17 +119,23 @@ def template(
         message.concurrency.name = spec.concurrency.name
     if spec.steps:
         message.root.graph.CopyFrom(_graph(name, spec, encode))
-    elif spec.finally_steps or spec.timeout_seconds or spec.finally_timeout_seconds:
+    else:
+        _reject_graph_fields(spec)
+        _fill_tree(message.root, spec.nodes, encode)
+    return message
+
+
+def _reject_graph_fields(spec: specs.TemplateSpec) -> None:
+    """Raise ManifestError if a template with `nodes` sets a field that works only with `steps`."""
+    has_time_limit = spec.timeout_seconds or spec.finally_timeout_seconds
+    if spec.finally_steps or has_time_limit:
         raise ManifestError(
             "nodes: cannot be combined with finally or the time limits; use steps instead"
         )
-    elif spec.pod_defaults is not None or spec.result is not msgspec.UNSET:
+    if spec.pod_defaults is not None or spec.result is not msgspec.UNSET:
         raise ManifestError(
             "nodes: cannot be combined with podDefaults or result; use steps instead"
         )
-    else:
-        _fill_tree(message.root, spec.nodes, encode)
-    return message
 
 
 def _check_workspace_size(spec: specs.TemplateSpec) -> None:

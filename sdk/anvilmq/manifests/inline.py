@@ -40,32 +40,50 @@ def step_target(template: str, step: str) -> tuple[str, str]:
 def resolve(job: specs.JobTemplate, queue: str, name: str, field: str) -> specs.JobTemplate:
     """Fill in the queue, name and defaults of a job that has its own handler, and return any other job unchanged.
 
+    `field` is the job's path in the manifest.
+
     Raises:
         ManifestError: The job does not have exactly one of a pod, a request, and a queue with a
-            name.
+            name. Or it sets `workspace`, but is not a step with a pod.
     """
-    has_target = bool(job.queue or job.name)
-    if [has_target, job.pod is not None, job.http is not None].count(True) > 1:
-        raise specs.ManifestError(f"{field}: set only one of pod, http, and queue with name")
-    if job.workspace is not None and (job.pod is None or field == "jobTemplate"):
-        raise specs.ManifestError(
-            f"{field}.workspace: applies only to a step that has a pod; remove it"
-        )
+    _check_job(job, field)
     if not job.has_handler:
-        if missing := [key for key in ("queue", "name") if not getattr(job, key)]:
-            raise specs.ManifestError(
-                f"{field}.{missing[0]}: is required unless the job has a pod or http"
-            )
         return job
+    default_max_attempts = None if job.http is None else _HTTP_ATTEMPTS
+    max_stalled = job.max_stalled
+    if max_stalled is None and job.pod is not None:
+        # A job stalls when its lease expires, as after a crash of its runner. The pod keeps running
+        # in that case, so allow many stalls.
+        max_stalled = 100
     return replace(
         job,
         queue=queue,
         name=name,
         backoff=job.backoff or _BACKOFF,
-        max_attempts=job.max_attempts or (None if job.http is None else _HTTP_ATTEMPTS),
-        # A pod keeps running when its runner crashes, so a stall is no reason to give up on it.
-        max_stalled=100 if job.max_stalled is None and job.pod is not None else job.max_stalled,
+        max_attempts=job.max_attempts or default_max_attempts,
+        max_stalled=max_stalled,
     )
+
+
+def _check_job(job: specs.JobTemplate, field: str) -> None:
+    """Raise ManifestError if the job at the path `field` has conflicting or missing fields."""
+    has_queue_or_name = bool(job.queue or job.name)
+    has_pod = job.pod is not None
+    has_http = job.http is not None
+    if sum([has_queue_or_name, has_pod, has_http]) > 1:
+        raise specs.ManifestError(f"{field}: set only one of pod, http, and queue with name")
+    is_in_scheduler = field == "jobTemplate"
+    can_have_workspace = has_pod and not is_in_scheduler
+    if job.workspace is not None and not can_have_workspace:
+        raise specs.ManifestError(
+            f"{field}.workspace: applies only to a step that has a pod; remove it"
+        )
+    if job.has_handler:
+        return
+    if not job.queue:
+        raise specs.ManifestError(f"{field}.queue: is required unless the job has a pod or http")
+    if not job.name:
+        raise specs.ManifestError(f"{field}.name: is required unless the job has a pod or http")
 
 
 def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str, Any]]:

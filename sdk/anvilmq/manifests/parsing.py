@@ -72,6 +72,33 @@ def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any
     A duplicate key is an error. If `duplicates` is given, a nested one in YAML only adds a warning
     to that list. Raises ManifestError, whose message names the file as `source`.
     """
+    utf8_data = _to_utf8(data, source)
+    try:
+        return _parse_json(utf8_data, source)
+    except ManifestError:
+        raise  # The file is JSON with a duplicate key, so do not try it as YAML.
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        try:
+            return yaml_loader.load_all(utf8_data, duplicates)
+        except ValueError as yaml_error:
+            json_objects = _split_json(utf8_data.decode())
+            if len(json_objects) > 1:
+                return [_parse(text.encode(), source) for text in json_objects]
+            raise ManifestError(f"{source}: {yaml_error}") from None
+
+
+def _to_utf8(data: bytes, source: str) -> bytes:
+    """Convert the file named `source` from UTF-8, -16 or -32 to UTF-8. Raises ManifestError."""
+    encoding = json.detect_encoding(data)
+    try:
+        return data.decode(encoding).encode()
+    except UnicodeError:
+        problem = encoding_problem(data) or f"is not valid {encoding}"
+        raise ManifestError(f"{source} {problem}") from None
+
+
+def _parse_json(data: bytes, source: str) -> Any:
+    """Parse the file named `source` as JSON. Raises ManifestError if an object repeats a key."""
 
     def check_keys(pairs: list[tuple[str, Any]]) -> None:
         """Raise ManifestError if the members of a JSON object repeat a key."""
@@ -83,26 +110,9 @@ def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any
                 raise ManifestError(f"{source}: {problem}; remove one of them")
             raise ManifestError(f"{source}: duplicate key {key!r}; remove one of them")
 
-    encoding = json.detect_encoding(data)
-    try:
-        data = data.decode(encoding).encode()  # Convert UTF-16 or UTF-32 to UTF-8.
-    except UnicodeError:
-        problem = encoding_problem(data) or f"is not valid {encoding}"
-        raise ManifestError(f"{source} {problem}") from None
-    try:
-        # msgspec silently keeps the last of two equal keys, so check for them separately.
-        json.loads(data, object_pairs_hook=check_keys)
-        return msgspec.json.decode(data)
-    except ManifestError:
-        raise  # The file is JSON with a duplicate key, so do not try it as YAML.
-    except (msgspec.DecodeError, ValueError, RecursionError):
-        try:
-            return yaml_loader.load_all(data, duplicates)
-        except ValueError as error:
-            values = _split_json(data.decode())
-            if len(values) > 1:
-                return [_parse(value.encode(), source) for value in values]
-            raise ManifestError(f"{source}: {error}") from None
+    # msgspec silently keeps the last of two equal keys, so check for them separately.
+    json.loads(data, object_pairs_hook=check_keys)
+    return msgspec.json.decode(data)
 
 
 def _split_json(text: str) -> list[str]:

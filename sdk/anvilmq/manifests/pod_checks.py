@@ -94,20 +94,25 @@ def _check_pod(pod: Fields, path: str, *, has_workspace: bool) -> None:
     if not spec.get("containers"):
         raise ManifestError(f"{path}.spec.containers: is required; add a container")
     _check_labels(pod.get("metadata", {}).get("labels", {}), f"{path}.metadata.labels")
-    volumes = {inline.WORKSPACE_VOLUME} if has_workspace else set()
+    volume_names = {inline.WORKSPACE_VOLUME} if has_workspace else set()
     for index, volume in enumerate(spec.get("volumes", ())):
         where = f"{path}.spec.volumes[{index}]"
-        _add_unique_name(volume, volumes, where)
-        if len(volume) > 2:  # A volume has a name and at most one source.
-            raise ManifestError(f"{where}: has several sources; keep one")
-        sources = [value for value in volume.values() if isinstance(value, dict)]
-        for source in sources:
-            for item in source.get("items", ()):
-                _check_relative(item.get("path", ""), f"{where}: the path of an item")
-    names: set[str] = set()
+        _add_unique_name(volume, volume_names, where)
+        _check_volume_source(volume, where)
+    container_names: set[str] = set()
     for field, container in containers(pod):
-        _add_unique_name(container, names, f"{path}.{field}")
-        _check_container(container, volumes, f"{path}.{field}")
+        _add_unique_name(container, container_names, f"{path}.{field}")
+        _check_container(container, volume_names, f"{path}.{field}")
+
+
+def _check_volume_source(volume: Fields, path: str) -> None:
+    """Raise ManifestError if a volume has several sources, or an item with an invalid path."""
+    if len(volume) > 2:  # A volume has a name and at most one source, such as `configMap`.
+        raise ManifestError(f"{path}: has several sources; keep one")
+    sources = [value for value in volume.values() if isinstance(value, dict)]
+    for source in sources:
+        for item in source.get("items", ()):
+            _check_relative(item.get("path", ""), f"{path}: the path of an item")
 
 
 def _check_labels(labels: Mapping[str, str], path: str) -> None:

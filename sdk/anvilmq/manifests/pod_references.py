@@ -124,39 +124,39 @@ class Plan(NamedTuple):
 def strings_in(
     handler: Any, lists: Collection[str] = (), *, containing: str = "$("
 ) -> Iterator[PodString]:
-    """Yield the strings that may have a reference in a pod template or an HTTP request, which need not be valid."""
-    stack: list[tuple[Any, PodString]] = [(handler, PodString((), None, {}, ""))]
+    """Yield the strings that may have a reference in a pod template or an HTTP request, in order.
+
+    Args:
+        handler: The pod template or request, which need not be valid.
+        lists: The names of the lists in the template's `allowedNames`, which each result records.
+        containing: The text that a string must contain.
+    """
+    # Each value is paired with a PodString that records its location.
+    root = PodString(path=(), holder=None, container={}, field="")
+    stack: list[tuple[Any, PodString]] = [(handler, root)]
     while stack:
-        value, string = stack.pop()
+        value, location = stack.pop()
         if isinstance(value, str) and containing in value:
-            yield string._replace(lists=lists)
+            yield location._replace(lists=lists)
         elif isinstance(value, dict):
-            is_container = len(string.path) == 3 and string.path[:2] in (
-                ("spec", "containers"),
-                ("spec", "initContainers"),
-            )
-            container = value if is_container else string.container
+            container = value if _is_container_path(location.path) else location.container
             for key, item in reversed(value.items()):
-                stack.append(
-                    (
-                        item,
-                        PodString((*string.path, key), value, container, f"{string.field}.{key}"),
-                    )
-                )
+                path = (*location.path, key)
+                field = f"{location.field}.{key}"
+                child = PodString(path, holder=value, container=container, field=field)
+                stack.append((item, child))
         elif isinstance(value, list):
             for index, item in reversed(list(enumerate(value))):
                 label = item.get("name", index) if isinstance(item, dict) else index
-                stack.append(
-                    (
-                        item,
-                        PodString(
-                            (*string.path, index),
-                            value,
-                            string.container,
-                            f"{string.field}[{label}]",
-                        ),
-                    )
-                )
+                path = (*location.path, index)
+                field = f"{location.field}[{label}]"
+                child = PodString(path, holder=value, container=location.container, field=field)
+                stack.append((item, child))
+
+
+def _is_container_path(path: tuple[str | int, ...]) -> bool:
+    """Return whether a path in a pod is that of a container, such as ("spec", "containers", 0)."""
+    return len(path) == 3 and path[:2] in (("spec", "containers"), ("spec", "initContainers"))
 
 
 def is_data(reference: str) -> bool:
@@ -325,24 +325,38 @@ def _misplaced(string: PodString, where: str) -> Iterator[str]:
         yield f"{where}: only the tag or digest can be a reference, unless a FlowTemplate has allowedNames.images"
     if string.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", string.text):
         yield f"{where}: $(params) stays as text; name one parameter, as in $(params.NAME)"
-    if string.kind:
-        return
-    remedy = _GENERAL_REMEDY
-    # A path inside a container has the form ("spec", "containers", INDEX, FIELD, ...).
-    if string.container and string.path[3] in ("command", "args"):
-        remedy = f"{_VARIABLE_REMEDY} here"
-    elif string.path[-1] in ("subPath", "subPathExpr"):
-        remedy = f"{_VARIABLE_REMEDY} in subPathExpr"
-    elif name := allowed_names.list_for(string.path):
-        remedy = f"it works here only in a FlowTemplate that lists the possible values in allowedNames.{name}"
+    if not string.kind:
+        yield from _unsupported_field_warnings(string, where)
+
+
+def _unsupported_field_warnings(string: PodString, where: str) -> Iterator[str]:
+    """Warn of each reference in a string whose field, at the path `where`, supports none."""
+    remedy = _unsupported_field_remedy(string)
     for reference in string.references:
         if foreign_references.found_in(reference):
-            continue  # It has a warning of its own.
-        # Warn only of text that is clearly meant as a reference. In a script, $(run.sh) is a shell
-        # command.
-        reference_name = reference.removeprefix("$(").removesuffix(")")
-        if is_data(reference) or reference_name.startswith("steps.") or is_valid(reference_name):
+            continue  # Argo and Tekton syntax gets a warning of its own.
+        name = reference.removeprefix("$(").removesuffix(")")
+        # Other text can look similar. In a script, $(run.sh) is a shell command.
+        is_meant_as_reference = is_data(reference) or name.startswith("steps.") or is_valid(name)
+        if is_meant_as_reference:
             yield f"{where}: {reference} stays as text; {remedy}"
+
+
+def _unsupported_field_remedy(string: PodString) -> str:
+    """Return advice for a user who wrote a reference in a field that does not support one."""
+    # A path inside a container has the form ("spec", "containers", INDEX, FIELD, ...).
+    container_field = string.path[3] if string.container else None
+    if container_field in ("command", "args"):
+        return f"{_VARIABLE_REMEDY} here"
+    if string.path[-1] in ("subPath", "subPathExpr"):
+        return f"{_VARIABLE_REMEDY} in subPathExpr"
+    list_name = allowed_names.list_for(string.path)
+    if list_name:
+        return (
+            "it works here only in a FlowTemplate that lists the possible values in "
+            f"allowedNames.{list_name}"
+        )
+    return _GENERAL_REMEDY
 
 
 def is_valid(name: str) -> bool:
@@ -356,23 +370,30 @@ def is_valid(name: str) -> bool:
 def _inherited_skip(
     reference: str, step: specs.Step, spec: specs.TemplateSpec, where: str
 ) -> Iterator[str]:
-    """Warn if only podDefaults makes a step that handles failure need the result of another step."""
+    """Warn if a step that handles failure inherits a `$(steps.NAME.result)` from podDefaults.
+
+    The step is then skipped whenever step NAME fails, which its own definition does not show.
+    """
     assert step.job is not None
-    parsed = grammar.parse(reference[2:-1])
-    if not parsed or not parsed.step or parsed.optional or parsed.part != "result":
+    parsed = grammar.parse(reference.removeprefix("$(").removesuffix(")"))
+    if not parsed or not parsed.step:
         return
-    is_own = any(
-        reference in string.references for string in strings_in(step.job.http or step.job.pod)
-    )
-    if is_own:
+    requires_result = parsed.part == "result" and not parsed.optional
+    if not requires_result:
         return
-    if step.run_if in ("Failed", "Finished") or any(step is one for one in spec.finally_steps):
-        optional = reference.replace(
-            f"steps.{parsed.step}.result", f"steps.{parsed.step}.result?", 1
-        )
+    own_strings = strings_in(step.job.http or step.job.pod)
+    is_inherited = all(reference not in string.references for string in own_strings)
+    if not is_inherited:
+        return
+    is_cleanup = any(step is cleanup for cleanup in spec.finally_steps)
+    handles_failure = step.run_if in ("Failed", "Finished") or is_cleanup
+    if handles_failure:
+        result_name = f"steps.{parsed.step}.result"
+        optional_reference = reference.replace(result_name, f"{result_name}?", 1)
         yield (
-            f"{where}: step {step.name!r} inherits {reference} from podDefaults, so it is skipped unless step "
-            f"{parsed.step!r} succeeds; override the value in this step, or write {optional}"
+            f"{where}: step {step.name!r} inherits {reference} from podDefaults, "
+            f"so it is skipped unless step {parsed.step!r} succeeds; "
+            f"override the value in this step, or write {optional_reference}"
         )
 
 
@@ -411,31 +432,56 @@ def _obstacle(
     name = reference.removeprefix("$(").removesuffix(")")
     if not is_valid(name):
         return f"it is not a valid reference; correct it, or write ${reference} for the text"
-    # `params.build.image` splits into `params.build` and ["image"]. `fields` is empty unless the
-    # reference is to a parameter, so the next three checks apply only to parameters.
-    whole, fields = grammar.split_parameter(name)
-    root, _, parameter = whole.partition(".")
+    if problem := _parameter_problem(name, spec):
+        return problem
+    if problem := _graph_problem(name, step, outline, dependencies):
+        return problem
+    # The resolved values reach the runner under a reserved key of the step's data.
+    data = data_of(step.job)
+    if not isinstance(data, dict) or RESERVED in data:
+        return f"the step's data is not an object, or has the key {RESERVED}; move the data into a field of an object"
+    return ""
+
+
+def _parameter_problem(name: str, spec: specs.TemplateSpec) -> str:
+    """Return why the template's parameters cannot supply the reference `$(name)`.
+
+    Return "" if they can, or if the reference is not to a parameter.
+    """
+    # `params.build.image` splits into `params.build` and ["image"].
+    name_without_fields, fields = grammar.split_parameter(name)
+    root, _, parameter = name_without_fields.partition(".")
+    if root != "params":
+        return ""
     types = {param.name: param.type for param in spec.params}
-    if root == "params" and parameter not in types:
+    if parameter not in types:
         return f"there is no parameter named {parameter!r}; add it to params"
     if fields and types[parameter] not in ("Object", "Array"):
         return f"parameter {parameter!r} has no fields; give it the type Object or Array"
     if len(fields) > grammar.MAX_FIELDS:
         return f"it has more than {grammar.MAX_FIELDS} fields; select a larger part"
-    parsed = grammar.parse(name)  # This is None for `params` and `run`, which every step can use.
-    if parsed:
-        has_item = step.name in outline.loops
-        is_cleanup = step.name in outline.cleanups
-        # This finds, for example, an unknown step, or `$(item)` outside a loop.
-        if obstacle := outline.obstacle(parsed, has_item=has_item, is_cleanup=is_cleanup):
-            return _PROBLEMS[obstacle].format(parsed.step)
-        # Referring to this step itself, or to one that depends on it, would form a cycle.
-        if parsed.step and step.name in _with_dependencies(parsed.step, dependencies):
-            return _PROBLEMS[Obstacle.RUNS_LAST].format(parsed.step)
-    # The resolved values reach the runner under a reserved key of the step's data.
-    data = data_of(step.job)
-    if not isinstance(data, dict) or RESERVED in data:
-        return f"the step's data is not an object, or has the key {RESERVED}; move the data into a field of an object"
+    return ""
+
+
+def _graph_problem(
+    name: str, step: specs.Step, outline: Outline, dependencies: Mapping[str, set[str]]
+) -> str:
+    """Return why a step's place in the graph keeps it from using `$(name)`, or "" if it can use it.
+
+    `outline` knows the template's steps, loops and clean-up steps. `dependencies` has the steps
+    that each one waits for.
+    """
+    parsed = grammar.parse(name)
+    if not parsed:
+        return ""  # The name starts with `params` or `run`, which every step can use.
+    has_item = step.name in outline.loops
+    is_cleanup = step.name in outline.cleanups
+    # This finds, for example, an unknown step, or `$(item)` outside a loop.
+    if obstacle := outline.obstacle(parsed, has_item=has_item, is_cleanup=is_cleanup):
+        return _PROBLEMS[obstacle].format(parsed.step)
+    # Referring to this step itself, or to one that depends on it, would form a cycle.
+    if parsed.step and step.name in _with_dependencies(parsed.step, dependencies):
+        return _PROBLEMS[Obstacle.RUNS_LAST].format(parsed.step)
     return ""
 
 

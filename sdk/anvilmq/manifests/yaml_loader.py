@@ -45,10 +45,17 @@ def load_all(data: bytes, duplicates: list[str] | None = None) -> list[Any]:
             raise ValueError(
                 f"invalid YAML at {position}; check its indentation and its quotes"
             ) from None
-        detail = " ".join(str(error).replace('in "<byte string>",', "at").split())
-        if "scanning an alias" in detail or "undefined alias" in detail:
-            detail += '. Put a value that starts with * in quotes, as in "*/5 * * * *"'
-        raise ValueError(f"invalid YAML: {detail}") from error
+        raise ValueError(f"invalid YAML: {_describe_error(error)}") from error
+
+
+def _describe_error(error: Exception) -> str:
+    """Return PyYAML's message on one line, with a hint if an unquoted `*` may be the cause."""
+    # PyYAML does not know the file's name, and calls it "<byte string>".
+    message = str(error).replace('in "<byte string>",', "at")
+    one_line = " ".join(message.split())
+    if "scanning an alias" in one_line or "undefined alias" in one_line:
+        return one_line + '. Put a value that starts with * in quotes, as in "*/5 * * * *"'
+    return one_line
 
 
 def has_secret(data: bytes) -> bool:
@@ -116,11 +123,7 @@ class _Loader(yaml.SafeLoader):
     hides_keys = False
 
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
-        """Compose a mapping, turn its number and boolean keys into strings, and report its duplicate keys.
-
-        A duplicate raises ValueError. If the caller has set `duplicates` to a list, a nested one
-        adds a warning there instead.
-        """
+        """Compose a mapping, turn number and boolean keys into strings, and report duplicates."""
         # Merges (`<<`) are expanded later, so a key that overrides a merged one does not count as a
         # duplicate.
         node = super().compose_mapping_node(anchor)
@@ -134,21 +137,25 @@ class _Loader(yaml.SafeLoader):
                 key = yaml.ScalarNode(f"{_TAG}str", text, key.start_mark)
                 node.value[index] = (key, value)
             if key.value in seen:
-                # In a file with a Secret, give only the key's position. YAML can misread part of an
-                # unquoted password as a key, and the message must not reveal it.
-                label = (
-                    f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
-                )
-                # A repeated top-level key means that two documents lack a separator, so one of them
-                # would be lost.
-                is_top_level = key.start_mark.column == 0
-                if self.duplicates is None or is_top_level:
-                    raise _error_at(key, f"duplicate key {label}; remove one of them")
-                self.duplicates.append(
-                    str(_error_at(key, f"duplicate key {label}; its last value applies"))
-                )
+                self._report_duplicate(key)
             seen.add(key.value)
         return node
+
+    def _report_duplicate(self, key: yaml.ScalarNode) -> None:
+        """Raise ValueError for a repeated key.
+
+        If `self.duplicates` is a list and the key is nested, add a warning to that list instead.
+        """
+        # `hides_keys` is set for a file with a Secret. YAML can misread part of an unquoted
+        # password as a key, and the message must not reveal it.
+        label = f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
+        # A repeated top-level key means that two documents lack a separator, so one of them would
+        # be lost.
+        is_top_level = key.start_mark.column == 0
+        if self.duplicates is None or is_top_level:
+            raise _error_at(key, f"duplicate key {label}; remove one of them")
+        warning = _error_at(key, f"duplicate key {label}; its last value applies")
+        self.duplicates.append(str(warning))
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
         """Build a node's value. If a scalar does not match its tag, raise an error that does not quote it."""

@@ -420,27 +420,45 @@ def _replace_references(
     from `values`, which the broker has resolved. They stay as text if `values` is None.
     """
     for string in pod_references.strings_in(template, _allowed(handler)):
-        if not string.kind:
-            continue  # This field does not support references.
-        label = string.holder.get("name") if string.kind == "variable" else string.text
-        subject = f"{string.kind} {label}"  # Errors name the field this way, as in "variable DAY".
-        if string.kind == "image":
-            repository, text = _split_image(string, handler)  # Only the tag or digest can change.
-        else:
-            repository, text = "", string.text
-        flow_values = _flow_values(string, values, subject)
-        text = _substitute(text, payload, flow_values, subject)
-        if string.kind == "name":
-            _check_allowed_name(text, string, handler, subject)
-        if string.kind in _FORMATS:
-            format_name, pattern = _FORMATS[string.kind]
-            if not pattern.fullmatch(text):
-                shown = text[1:200] if repository else text[:200]  # Omit an image's ":" or "@".
-                source = "the value that it refers to" if flow_values else "the payload"
-                problem = f"{shown!r} is not a valid {format_name}"
-                raise PayloadUnusable(f"{subject}: {problem}; correct {source}")
-        key = string.path[-1]
-        string.holder[key] = repository + text  # `holder` is the dict or list that has the string.
+        supports_references = bool(string.kind)
+        if supports_references:
+            key = string.path[-1]
+            # `holder` is the dict or list that has the string.
+            string.holder[key] = _resolved_text(string, handler, payload, values)
+
+
+def _resolved_text(
+    string: pod_references.PodString,
+    handler: Handler,
+    payload: str,
+    values: Mapping[str, msgspec.Raw] | None,
+) -> str:
+    """Return one string of a pod with its references replaced from the payload and from `values`.
+
+    `string.kind` is the kind of field, such as "variable", "image", or "name" for a field that
+    `allowedNames` restricts. Raises PayloadUnusable or Malformed if the result would be invalid.
+    """
+    label = string.holder.get("name") if string.kind == "variable" else string.text
+    subject = f"{string.kind} {label}"  # Errors name the field this way, as in "variable DAY".
+    if string.kind == "image":
+        # The repository is fixed. Only the tag or digest can change.
+        fixed_prefix, unresolved = _split_image(string, handler)
+    else:
+        fixed_prefix = ""
+        unresolved = string.text
+    flow_values = _flow_values(string, values, subject)
+    resolved = _substitute(unresolved, payload, flow_values, subject)
+    if string.kind == "name":
+        _check_allowed_name(resolved, string, handler, subject)
+    if string.kind in _FORMATS:
+        format_name, pattern = _FORMATS[string.kind]
+        if not pattern.fullmatch(resolved):
+            # Omit the ":" or "@" before an image's tag or digest.
+            shown = resolved[1:200] if fixed_prefix else resolved[:200]
+            source = "the value that it refers to" if flow_values else "the payload"
+            problem = f"{shown!r} is not a valid {format_name}"
+            raise PayloadUnusable(f"{subject}: {problem}; correct {source}")
+    return fixed_prefix + resolved
 
 
 def _flow_values(
@@ -479,31 +497,36 @@ def _check_allowed_name(
 
 
 def _fill_samples(template: dict[str, Any], handler: Handler) -> None:
-    """Replace each reference that Kubernetes would reject with a value that it accepts."""
+    """Replace each reference that Kubernetes would reject with a sample value that it accepts.
+
+    The template is changed in place. `string.holder` is the dict or list that has each string.
+    """
     for string in pod_references.strings_in(template, _allowed(handler)):
-        name = string.path[-1]
+        key = string.path[-1]
         if string.kind == "image":
             repository, version = _split_image(string, handler)
-            string.holder[name] = repository + (
-                f"@sha256:{'0' * 64}" if "@" in version else ":sample"
-            )
-        elif string.kind == "name":
-            string.holder[name] = allowed_names.sample(
-                allowed_names.list_for(string.path), _allowed(handler)
-            )
+            sample_version = f"@sha256:{'0' * 64}" if "@" in version else ":sample"
+            string.holder[key] = repository + sample_version
+        elif string.kind == "name":  # The value must be in one of the lists in `allowedNames`.
+            list_name = allowed_names.list_for(string.path)
+            string.holder[key] = allowed_names.sample(list_name, _allowed(handler))
         elif string.kind == "key" and _is_replaceable(string, handler):
-            string.holder[name] = "sample"
+            string.holder[key] = "sample"  # This is the key of a Secret or ConfigMap.
         elif string.kind == "quantity" and _is_replaceable(string, handler):
-            # A request cannot exceed its limit, so use the other one if it is fixed.
-            bounds = [
-                one.get(name)
-                for one in string.container["resources"].values()
-                if isinstance(one, dict)
-            ]
-            fixed = (bound for bound in bounds if bound is not None and "$(" not in str(bound))
-            string.holder[name] = next(
-                fixed, _SAMPLE_QUANTITIES.get(str(name).partition("-")[0], "1")
-            )
+            string.holder[key] = _sample_quantity(string.container, resource=key)
+
+
+def _sample_quantity(container: Mapping[str, Any], resource: str | int) -> Any:
+    """Return a valid stand-in for a container's request or limit of a resource, such as "cpu"."""
+    # A request cannot exceed its limit, so if either one has no reference, use it for both.
+    for requests_or_limits in container["resources"].values():
+        if not isinstance(requests_or_limits, dict):
+            continue
+        quantity = requests_or_limits.get(resource)
+        if quantity is not None and "$(" not in str(quantity):
+            return quantity
+    resource_family, _, _ = str(resource).partition("-")  # Such as "hugepages" in "hugepages-2Mi".
+    return _SAMPLE_QUANTITIES.get(resource_family, "1")
 
 
 def _is_replaceable(string: pod_references.PodString, handler: Handler) -> bool:

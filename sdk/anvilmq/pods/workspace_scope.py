@@ -18,6 +18,7 @@ from anvilmq.pods.notes import parse_progress
 from anvilmq.pods.pod_status import Live
 from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_TEMPLATE
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
+from anvilmq_proto.v1.types_pb2 import Job
 
 
 class Declaration(NamedTuple):
@@ -67,34 +68,44 @@ async def find(
     Raises AnvilError, or the error of `find_template`.
     """
     flow_id = lineage[0].root.job.job_id
-    scope_id = ""  # It stays empty until the owner of the workspace is known.
+    owner_id = ""  # It stays empty until the owner of the workspace is known.
     declarations: list[Declaration] = []
-    for node in reversed(lineage[:-1]):
+    ancestors = lineage[:-1]
+    for node in reversed(ancestors):
         node_id = node.root.job.job_id
-        if node_id == flow_id:
+        is_root = node_id == flow_id
+        if is_root:
             template_name = node.template
             parameters_json = node.parameters_json.encode()
         elif node.root.step.kind == STEP_KIND_TEMPLATE:
             job = (await app.client.call(GetJobResponse, GetJobRequest(job_id=node_id))).job
             template_name = node.root.step.template
             parameters_json = job.data  # A nested run's payload is its parameters.
-            progress = parse_progress(job.progress_json)
-            has_used_claim = bool(progress.workspace)
-            if not scope_id and has_used_claim:
-                scope_id = progress.scope or flow_id  # `scope` is unset if the root owns the claim.
+            claim_owner_id = _claim_owner(job, flow_id)
+            if not owner_id:
+                owner_id = claim_owner_id
         else:
             continue  # Only the run of a template can declare a workspace.
         template = await find_template(template_name) if template_name else None
-        declaration = (
-            _declaration(handler, node_id, template, parameters_json) if template else None
-        )
+        declaration = None
+        if template:
+            declaration = _declaration(handler, node_id, template, parameters_json)
         if declaration:
             declarations.insert(0, declaration)
-            if not scope_id and declaration.workspace.private:
-                scope_id = node_id
-        if node_id == scope_id:
+            if not owner_id and declaration.workspace.private:
+                owner_id = node_id
+        if node_id == owner_id:
             break
-    return Scope(scope_id or flow_id, declarations)
+    return Scope(owner_id or flow_id, declarations)
+
+
+def _claim_owner(nested_run: Job, flow_id: str) -> str:
+    """Return the ID of the run whose volume claim a nested run has used, or "" if it used none."""
+    progress = parse_progress(nested_run.progress_json)
+    has_used_claim = bool(progress.workspace)
+    if not has_used_claim:
+        return ""
+    return progress.scope or flow_id  # `scope` is unset if the flow's root owns the claim.
 
 
 def _declaration(

@@ -95,19 +95,14 @@ class HttpHandler:
                 proxy=proxy_for(url) if is_secret else self._proxy,
             )
             async with request as response:
-                while not body.is_truncated:
-                    chunk = await response.content.read(1 << 16)
-                    if not chunk:
-                        break
-                    body.feed(chunk)
+                await _read_body(response, body)
         except (aiohttp.ClientError, OSError, ValueError) as error:
             cause = type(error).__name__ if is_secret else _cause(error)
             raise HandlerFailed(f"{self._label} failed: {cause}") from None
         if 200 <= response.status < 300:
             return body.result(job)
-        raise await self._error_for_response(
-            job, response, body, secret_url=url if is_secret else None
-        )
+        secret_url = url if is_secret else None
+        raise await self._error_for_response(job, response, body, secret_url=secret_url)
 
     async def _error_for_response(
         self, job: Job, response: aiohttp.ClientResponse, body: ResultBuffer, secret_url: str | None
@@ -118,16 +113,14 @@ class HttpHandler:
         fails the attempt.
         """
         status = response.status
-        detail = (
-            "redirects are not followed"
-            if 300 <= status < 400
-            else body.data[:2_000].decode(errors="replace")
-        )
+        if 300 <= status < 400:
+            detail = "redirects are not followed"
+        else:
+            detail = body.data[:2_000].decode(errors="replace")
         if secret_url is not None:
             detail = _redact_url(detail, secret_url)
-        message = with_detail(
-            f"{self._label} returned {status} {response.reason or ''}".rstrip(), detail
-        )
+        summary = f"{self._label} returned {status} {response.reason or ''}".rstrip()
+        message = with_detail(summary, detail)
         after_ms = _retry_after_ms(response.headers)
         if status == 429:
             return Release(message, delay=await self._slow_down(job, after_ms))
@@ -135,9 +128,9 @@ class HttpHandler:
         # expects another try.
         invites_retry = status in (403, 409, 413) and after_ms is not None
         is_temporary = status in self._retried or invites_retry
-        return HandlerFailed(
-            message, permanent=not is_temporary, after_ms=after_ms if is_temporary else None
-        )
+        if is_temporary:
+            return HandlerFailed(message, permanent=False, after_ms=after_ms)
+        return HandlerFailed(message, permanent=True, after_ms=None)
 
     async def _slow_down(self, job: Job, after_ms: int | None) -> timedelta:
         """Hold the job's queue, and return the job's own delay."""
@@ -180,6 +173,15 @@ def _redact_url(text: str, url: str) -> str:
     for secret in sorted(filter(None, secrets), key=len, reverse=True):
         text = text.replace(secret, "…")
     return text
+
+
+async def _read_body(response: aiohttp.ClientResponse, body: ResultBuffer) -> None:
+    """Read a response into `body` until the response ends or exceeds the buffer's size limit."""
+    while not body.is_truncated:
+        chunk = await response.content.read(1 << 16)
+        if not chunk:
+            break
+        body.feed(chunk)
 
 
 def _cause(error: Exception) -> str:

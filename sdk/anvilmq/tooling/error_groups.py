@@ -30,18 +30,22 @@ async def fetch_all(
 def combine(parts: Iterable[ErrorGroup]) -> list[ErrorGroup]:
     """Merge the groups that have the same pattern, and return them largest first.
 
-    An error that affects many services, such as a host per customer, becomes one group without a
-    service. That group's pattern matches every service as a filter, so it absorbs any others.
+    A pattern can end with the service that failed, as in `timed out @api.example.com`. An error
+    that affects many services, such as a host per customer, becomes one group without that suffix.
+    Once such a group exists, it absorbs the others, because its pattern matches them as a filter.
     """
     by_error: dict[str, list[ErrorGroup]] = defaultdict(list)
     for group in parts:
-        by_error[_SERVICE.sub("", group.pattern)].append(group)
+        pattern_without_service = _SERVICE.sub("", group.pattern)
+        by_error[pattern_without_service].append(group)
     groups: dict[str, ErrorGroup] = {}
-    for general, similar in by_error.items():
-        patterns = {group.pattern for group in similar}
-        for group in similar:
-            if general in patterns or len(patterns) > _MAX_SERVICES:
-                group.pattern = general
+    for pattern_without_service, similar_groups in by_error.items():
+        patterns = {group.pattern for group in similar_groups}
+        has_group_without_service = pattern_without_service in patterns
+        has_many_services = len(patterns) > _MAX_SERVICES
+        for group in similar_groups:
+            if has_group_without_service or has_many_services:
+                group.pattern = pattern_without_service
             groups[group.pattern] = _merge(groups.get(group.pattern), group)
     return sorted(groups.values(), key=size_of, reverse=True)
 

@@ -187,25 +187,34 @@ def outline(
 ) -> Iterator[FlowStep]:
     """Yield the steps in running order, each followed by the steps or items inside it.
 
-    With `fold`, an inner loop lists only its first items that have failed, are held up or were
-    repaired by hand.
+    Args:
+        fold: Whether a loop below the top level lists only its notable items, such as failed ones.
+        parents: The names of the steps that lead down to `root`. It is empty at the top level.
     """
     steps = in_running_order(root)
-    if fold and parents and root.step.kind == flows.STEP_KIND_FOR_EACH:
-        failed = [item for item in steps if item.phase == "failed"]
-        held = [
-            item
-            for item in steps
-            if item.status == "blocked" or awaits_approval(item.node) or awaits_slot(item.job)
-        ]
-        repaired = [
-            item for item in steps if item.phase == "completed" and _was_repaired(item.node)
-        ]
-        steps = failed[:_MAX_ITEMS] + held[:_MAX_ITEMS] + repaired[:_MAX_ITEMS]
+    is_inner_loop = bool(parents) and root.step.kind == flows.STEP_KIND_FOR_EACH
+    if fold and is_inner_loop:
+        steps = _notable_items(steps)
     for step in steps:
         yield step._replace(parents=parents)
         if step.is_loop or is_graph(step.node):
             yield from outline(step.node, fold=fold, parents=(*parents, step.name))
+
+
+def _notable_items(items: list[FlowStep]) -> list[FlowStep]:
+    """Return the first few of a loop's items that failed, that are stuck, and that were repaired.
+
+    An item is stuck if it is blocked, or waits for an approval or a concurrency slot. It was
+    repaired if a user marked one of its jobs as done.
+    """
+    failed = [item for item in items if item.phase == "failed"]
+    stuck = [
+        item
+        for item in items
+        if item.status == "blocked" or awaits_approval(item.node) or awaits_slot(item.job)
+    ]
+    repaired = [item for item in items if item.phase == "completed" and _was_repaired(item.node)]
+    return failed[:_MAX_ITEMS] + stuck[:_MAX_ITEMS] + repaired[:_MAX_ITEMS]
 
 
 def descendants(node: flows.FlowTree, parents: tuple[str, ...] = ()) -> Iterator[FlowStep]:

@@ -95,20 +95,43 @@ def _other_obstacle(job: types.Job, now_ms: int) -> str:
 
 
 def _describe_obstacle(job: types.Job, now_ms: int) -> str:
+    """Describe what a job is waiting for, from the wait reason that the broker reports."""
     wait = job.wait
+    # `holder_state` is set if a child that failed or was cancelled blocks its parent.
     if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
         return _blocked(wait)
+    # These are the running jobs that use up the queue's share of the operator's runner.
     if wait.share_holder_job_ids:
         return explain_full_share(job)
+    message = _format_wait_message(job)
+    if wait.until_at_ms:
+        message += f" until {time_text.relative(wait.until_at_ms, now_ms)}"
+    if wait.since_at_ms:
+        message += f", since {time_text.relative(wait.since_at_ms, now_ms)}"
+    if wait.unread:
+        unread_names = ", ".join(map(repr, wait.unread))
+        message += f"; received but not used: {unread_names}"
+    if job.cancel_requested:
+        message += "; it was cancelled and is compensating"
+    return message + _last_release(job)
+
+
+def _format_wait_message(job: types.Job) -> str:
+    """Fill in the message template for a job's wait reason.
+
+    Each template uses only a few of the placeholders. The holder is the job or worker that this job
+    is waiting for.
+    """
+    wait = job.wait
     fallback = proto_values.enum_label(types.WaitReason, wait.reason) or "reason unknown"
-    message = _WAIT_MESSAGES.get(wait.reason, fallback).format(
+    template = _WAIT_MESSAGES.get(wait.reason, fallback)
+    stopped = f"halted because job {wait.holder_job_id} failed" if wait.holder_job_id else "paused"
+    return template.format(
         job=wait.holder_job_id or "another job",
         worker=wait.holder_worker_id or "another worker",
         queue=job.queue,
         ahead=_ahead(wait.jobs_ahead),
-        stopped=f"halted because job {wait.holder_job_id} failed"
-        if wait.holder_job_id
-        else "paused",
+        stopped=stopped,
         children=wait.pending_children,
         waits=_waits(wait),
         steps=_steps(wait),
@@ -118,11 +141,6 @@ def _describe_obstacle(job: types.Job, now_ms: int) -> str:
         suspect="the first job in its group" if wait.by_group else "it",
         whose="its group's" if wait.by_group else "the queue's",
     )
-    until = f" until {time_text.relative(wait.until_at_ms, now_ms)}" if wait.until_at_ms else ""
-    since = f", since {time_text.relative(wait.since_at_ms, now_ms)}" if wait.since_at_ms else ""
-    unread = f"; received but not used: {', '.join(map(repr, wait.unread))}" if wait.unread else ""
-    compensating = "; it was cancelled and is compensating" if job.cancel_requested else ""
-    return f"{message}{until}{since}{unread}{compensating}{_last_release(job)}"
 
 
 def uncounted_runs(count: int) -> str:

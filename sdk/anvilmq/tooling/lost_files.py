@@ -44,35 +44,58 @@ async def check(
     Raises:
         FailedPrecondition: The retry is refused.
     """
-    is_job = isinstance(request, RetryJobRequest)
-    target = request.job_id if isinstance(request, RetryJobRequest) else request.flow_id
+    is_job_retry = isinstance(request, RetryJobRequest)
+    target_id = request.job_id if isinstance(request, RetryJobRequest) else request.flow_id
     try:
-        repeated = await _completed_steps_in_plan(admin, request)
-        if repeated is None and not is_job:
+        planned_ids = await _completed_steps_in_plan(admin, request)
+        if planned_ids is None and not is_job_retry:
             return  # The broker has no list, and a guess needs one job to start from.
-        if repeated == set():
+        if planned_ids == set():
             return  # The retry repeats no completed step.
-        root = (await admin.get_flow(flow_steps.whole_flow(target))).root
-        users_by_workspace = await _deleted_workspaces(admin, root)
+        root = (await admin.get_flow(flow_steps.whole_flow(target_id))).root
+        job_ids_by_workspace = await _deleted_workspaces(admin, root)
     except errors.CallError:
-        return  # An old broker or a limited token may refuse these reads, which must not block the retry.
-    steps = list(flow_steps.descendants(root))
-    step = next((step for step in steps if step.job.job_id == target), None)
-    if repeated is None:
-        repeated = _guess_repeated(root, [*step.parents, step.name]) if step else set()
-    # `users` has the IDs of the jobs that used one deleted workspace.
-    partly_repeated = [
-        users for users in users_by_workspace if users & repeated and users - repeated
-    ]
-    if not partly_repeated:
+        # An old broker or a limited token may refuse these reads, which must not block the retry.
         return
-    suggested = _last_step_that_repeats(set[str]().union(*partly_repeated), root, steps)
-    subject = f"the retry of {step.path!r}" if step else "the retry"
+    steps = list(flow_steps.descendants(root))
+    target_step = next((step for step in steps if step.job.job_id == target_id), None)
+    if planned_ids is not None:
+        repeated_ids = planned_ids
+    elif target_step:
+        repeated_ids = _guess_repeated(root, [*target_step.parents, target_step.name])
+    else:
+        return  # The target is not one of the flow's steps, so there is nothing to guess from.
+    affected_ids = _jobs_of_partly_repeated_workspaces(job_ids_by_workspace, repeated_ids)
+    if affected_ids:
+        suggested_step = _last_step_that_repeats(affected_ids, root, steps)
+        raise _refusal(target_step, suggested_step, retry_from)
+
+
+def _jobs_of_partly_repeated_workspaces(
+    job_ids_by_workspace: list[set[str]], repeated_ids: set[str]
+) -> set[str]:
+    """Return all the job IDs of each workspace for which a retry repeats some jobs, but not all."""
+    affected_ids: set[str] = set()
+    for job_ids in job_ids_by_workspace:
+        repeats_some = not job_ids.isdisjoint(repeated_ids)
+        repeats_all = job_ids.issubset(repeated_ids)
+        if repeats_some and not repeats_all:
+            affected_ids |= job_ids
+    return affected_ids
+
+
+def _refusal(
+    retried_step: flow_steps.FlowStep | None,
+    suggested_step: flow_steps.FlowStep | None,
+    retry_from: str,
+) -> errors.FailedPrecondition:
+    """Return the error that refuses a retry. `retry_from` is a phrase such as "use --from"."""
+    subject = f"the retry of {retried_step.path!r}" if retried_step else "the retry"
     problem = f"{subject} needs files from a workspace that was deleted when its run succeeded"
-    remedy = (
-        f"start a new run, or {retry_from} {suggested.path}" if suggested else "start a new run"
-    )
-    raise errors.FailedPrecondition(f"{problem}; {remedy}")
+    remedy = "start a new run"
+    if suggested_step:
+        remedy += f", or {retry_from} {suggested_step.path}"
+    return errors.FailedPrecondition(f"{problem}; {remedy}")
 
 
 def _last_step_that_repeats(

@@ -77,23 +77,37 @@ def unavailable_result(job: types_pb2.Job) -> str:
 
 
 def decode_payloads(message: Message, fields: dict[str, Any]) -> None:
-    """Replace base64 JSON payloads in place. They get a new key so that a JSON string is never mistaken for base64."""
+    """Decode the base64 JSON payloads and results in `fields`, in place and at any depth.
+
+    `fields` is the JSON form of `message`.
+    """
     for field, value in message.ListFields():
         if isinstance(value, bytes) and field.name in {"data", "result"}:
-            content_type = fields.get(
-                "contentType" if field.name == "data" else "resultContentType"
-            )
-            if content_type in {None, "application/json"}:
-                with contextlib.suppress(msgspec.DecodeError, ValueError, RecursionError):
-                    fields[f"decoded{field.name.title()}"] = msgspec.json.decode(value)
-                    del fields[field.name]
-        elif field.message_type and not field.message_type.GetOptions().map_entry:
-            nested = fields[field.json_name]
-            pairs = (
-                zip(value, nested, strict=True) if isinstance(nested, list) else [(value, nested)]
-            )
-            for child, child_fields in pairs:
+            _decode_payload(fields, field.name, value)
+            continue
+        holds_messages = field.message_type and not field.message_type.GetOptions().map_entry
+        if not holds_messages:
+            continue
+        nested = fields[field.json_name]
+        if isinstance(nested, list):
+            for child, child_fields in zip(value, nested, strict=True):
                 decode_payloads(child, child_fields)
+        else:
+            decode_payloads(value, nested)
+
+
+def _decode_payload(fields: dict[str, Any], name: str, payload: bytes) -> None:
+    """Replace the base64 `data` or `result` in `fields` with its decoded value, if it is JSON.
+
+    The value moves to the key `decodedData` or `decodedResult`, so that a JSON string is never
+    mistaken for base64.
+    """
+    content_type_key = "contentType" if name == "data" else "resultContentType"
+    if fields.get(content_type_key) not in {None, "application/json"}:
+        return
+    with contextlib.suppress(msgspec.DecodeError, ValueError, RecursionError):
+        fields[f"decoded{name.title()}"] = msgspec.json.decode(payload)
+        del fields[name]
 
 
 def _prefix(enum: Any) -> str:

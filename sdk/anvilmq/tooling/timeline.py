@@ -111,20 +111,25 @@ def _entries(
 
 
 def _tries(step: Entry, *, is_waiting: bool) -> Iterator[Entry]:
+    """Yield an entry for each failed try of a step. `is_waiting` means that a retry is pending."""
     stored = step.source
+    # The checkpoint counts every try, but may list only the latest ones.
     first_number = stored.tries - len(stored.failed_tries) + 1
     for number, failed in enumerate(stored.failed_tries, first_number):
         is_last = number == stored.tries
+        awaits_retry = is_last and is_waiting
+        if is_last and step.status == "failed":
+            status = "failed"
+        elif awaits_retry:
+            status = "retrying"
+        else:
+            status = "retried"
         yield step._replace(
-            status="failed"
-            if is_last and step.status == "failed"
-            else "retrying"
-            if is_last and is_waiting
-            else "retried",
+            status=status,
             started_at_ms=failed.started_at_ms,
             duration_ms=failed.ended_at_ms - failed.started_at_ms,
             note=f"try {number}",
-            due_at_ms=stored.due_at_ms if is_last and is_waiting else 0,
+            due_at_ms=stored.due_at_ms if awaits_retry else 0,
             error=stored.error if is_last else failed.error,
         )
 

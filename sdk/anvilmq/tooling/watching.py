@@ -37,32 +37,32 @@ async def follow(
     request = copy.copy(request)
     outage_began_at = clock.monotonic()
     deadline = outage_began_at + start_timeout_s
-    connected = token_reloaded = False
+    connected = False
+    token_reloaded = False
     while True:
         try:
             async with aclosing(admin.watch_events(request)) as responses:
                 async for response in responses:
-                    request.cursor, deadline, connected, token_reloaded = (
-                        response.cursor,
-                        math.inf,
-                        True,
-                        False,
-                    )
+                    request.cursor = response.cursor
+                    deadline = math.inf
+                    connected = True
+                    token_reloaded = False
                     yield response
             raise errors.Unavailable("the broker closed the event stream")
         except errors.CallError as error:
             if isinstance(error, errors.Unauthenticated) and not token_reloaded:
-                # The transport has reloaded the token file, which may contain a rotated token.
+                # The transport reloads the token file after this error. Retry once, because the
+                # file may contain a rotated token.
                 token_reloaded = True
                 continue
             now = clock.monotonic()
             if not retry.is_transient(error) or now >= deadline:
                 raise
             if connected:
-                connected, outage_began_at = False, now
+                connected = False
+                outage_began_at = now
                 on_disconnect(error)
-            await clock.sleep(
-                retry.delay_s(
-                    min(now - outage_began_at, _MAX_COUNTED_OUTAGE_S), random.random(), error
-                )
-            )
+            # The delay grows with the length of the outage, up to a limit.
+            outage_s = min(now - outage_began_at, _MAX_COUNTED_OUTAGE_S)
+            jitter = random.random()
+            await clock.sleep(retry.delay_s(outage_s, jitter, error))

@@ -29,6 +29,26 @@ class Entry(NamedTuple):
     content: bytes | None = None
 
 
+def _pack(entries: Mapping[str, Entry]) -> bytes:
+    """Return a tar archive of files and directories, which are given by their paths."""
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as writer:
+        for path, entry in entries.items():
+            is_directory = entry.content is None
+            content = entry.content or b""
+            member = tarfile.TarInfo(path)
+            member.type = tarfile.DIRTYPE if is_directory else tarfile.REGTYPE
+            member.mode = entry.mode
+            member.gid = entry.group
+            member.size = len(content)
+            member.mtime = int(time.time())  # noqa: TID251 - files always have the real time
+            writer.addfile(member, io.BytesIO(content))
+    # `tarfile` adds padding after the end marker. Podman stops reading at the marker, and can
+    # report a broken pipe if more follows, so leave the padding out.
+    length_without_padding = writer.offset
+    return archive.getvalue()[:length_without_padding]
+
+
 class Files:
     """The file system of one container, including its volumes."""
 
@@ -38,25 +58,14 @@ class Files:
 
     async def upload(self, directory: str, entries: Mapping[str, Entry]) -> None:
         """Create or replace entries below a directory. A parent must be listed before its children."""
-        archive = io.BytesIO()
-        with tarfile.open(fileobj=archive, mode="w") as writer:
-            for path, entry in entries.items():
-                member = tarfile.TarInfo(path)
-                member.type = tarfile.DIRTYPE if entry.content is None else tarfile.REGTYPE
-                member.mode = entry.mode
-                member.gid = entry.group
-                member.size = len(entry.content or b"")
-                member.mtime = int(time.time())  # noqa: TID251 - files always have the real time
-                writer.addfile(member, io.BytesIO(entry.content or b""))
-        # `tarfile` pads the archive after its end marker, which ends at `writer.offset`. Podman
-        # stops reading there, and can report a broken pipe if more follows. Cut off the padding,
-        # and retry if that error still occurs.
-        unpadded = archive.getvalue()[: writer.offset]
-        for tries_left in reversed(range(_UPLOAD_TRIES)):
+        archive = _pack(entries)
+        # Podman can report a broken pipe even for an archive without padding, so retry that error.
+        for try_number in range(1, _UPLOAD_TRIES + 1):
             try:
-                await self._engine.call(self._engine.api.put_archive, self._id, directory, unpadded)
+                await self._engine.call(self._engine.api.put_archive, self._id, directory, archive)
             except docker.errors.APIError as error:
-                if not tries_left or "broken pipe" not in str(error):
+                is_last_try = try_number == _UPLOAD_TRIES
+                if is_last_try or "broken pipe" not in str(error):
                     raise
             else:
                 return

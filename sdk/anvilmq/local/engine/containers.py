@@ -174,17 +174,19 @@ def _whole_lines(frames: Iterable[tuple[bytes | None, bytes | None]]) -> Iterato
     Each frame is a pair of stdout and stderr chunks. An unfinished line is held back until it ends
     or grows too long.
     """
-    unfinished = [b"", b""]
+    unfinished = [b"", b""]  # The unfinished line of stdout, and that of stderr.
     for frame in frames:
         for stream, chunk in enumerate(frame):
             data = unfinished[stream] + (chunk or b"")
-            after_last_newline = data.rfind(b"\n") + 1
-            end = len(data) if len(data) > _MAX_HELD_BYTES else after_last_newline
-            unfinished[stream] = data[end:]
-            if end:
-                yield data[:end]
-    for rest in filter(None, unfinished):
-        yield rest + b"\n"
+            whole_lines_length = data.rfind(b"\n") + 1  # This is 0 if no line has ended.
+            is_too_long = len(data) > _MAX_HELD_BYTES
+            ready_length = len(data) if is_too_long else whole_lines_length
+            unfinished[stream] = data[ready_length:]
+            if ready_length > 0:
+                yield data[:ready_length]
+    for line in unfinished:
+        if line:
+            yield line + b"\n"
 
 
 @contextlib.asynccontextmanager

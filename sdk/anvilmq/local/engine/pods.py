@@ -274,9 +274,9 @@ class _Pod:
         node = self._node
         variables = kubelet.variables(self._pod, container, node.bundle)
         sub_path_volumes = pod_volumes.sub_path_sources(container)
-        labels = (
-            {ownership.SIDECAR_LABEL: "true"} if container.get("restartPolicy") == "Always" else {}
-        )
+        is_sidecar = container.get("restartPolicy") == "Always"
+        labels = {ownership.SIDECAR_LABEL: "true"} if is_sidecar else {}
+        # `node` holds the state that all pods share. This lock starts one container at a time.
         async with node.starting:
             writers = [
                 other for other in node.running if not sub_path_volumes.isdisjoint(other.writes_to)

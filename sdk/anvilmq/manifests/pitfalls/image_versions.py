@@ -26,27 +26,32 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
     if not entries:
         return
     list_is_enforced = False
+    for field, image in _images_with_references(spec):
+        fixed_repository_match = pod_references.TAGGED_IMAGE.fullmatch(image)
+        if fixed_repository_match is None:
+            list_is_enforced = True
+            continue
+        repository, _tag_or_digest = fixed_repository_match.groups()
+        if not _allows_every_version(repository, entries):
+            yield (
+                f"{field}: allowedNames.images does not apply to a reference in only the tag "
+                f"or digest, so a run can choose any version of {repository}; "
+                f"to limit the version, {_REAL_LIMIT}"
+            )
+    if list_is_enforced:
+        yield from _open_tags(entries)
+
+
+def _images_with_references(spec: specs.TemplateSpec) -> Iterator[tuple[str, str]]:
+    """Yield the path and text of each step's images that have a reference, like `$(params.tag)`."""
     for field, step in spec.steps_by_field.items():
         if step.job is None or step.job.pod is None:
             continue
         pod = pod_defaults.merge(step.job.pod, spec.pod_defaults)
         for string in pod_references.strings_in(pod, spec.allowed_names):
-            if allowed_names.list_for(string.path) != "images" or not string.references:
-                continue
-            tagged = pod_references.TAGGED_IMAGE.fullmatch(string.text)
-            if tagged is None:
-                # The repository is not fixed, so the runner checks the whole image against the
-                # list.
-                list_is_enforced = True
-                continue
-            repository = tagged[1]
-            if not _allows_every_version(repository, entries):
-                yield (
-                    f"{field}.job.pod{string.field}: allowedNames.images does not apply to a reference in only the tag "
-                    f"or digest, so a run can choose any version of {repository}; to limit the version, {_REAL_LIMIT}"
-                )
-    if list_is_enforced:
-        yield from _open_tags(entries)
+            is_image = allowed_names.list_for(string.path) == "images"
+            if is_image and string.references:
+                yield f"{field}.job.pod{string.field}", string.text
 
 
 def _open_tags(entries: Sequence[str]) -> Iterator[str]:

@@ -41,14 +41,19 @@ def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
     if when.all or when.any:
         return  # It only combines other conditions, and has no comparison of its own.
     operands = {"value": when.value, "greaterThan": when.greater_than, "lessThan": when.less_than}
-    yield from _subscripts(operands, field)
+    yield from _subscripts(operands, field)  # Warn of an index that is written as Tekton's `[0]`.
     texts = [text for _, text in strings.with_fields(operands)]
-    if not any(references.names_in(text) or foreign_references.found_in(text) for text in texts):
+    # An Argo or Tekton reference counts too, because it gets a warning of its own.
+    has_reference = any(
+        references.names_in(text) or foreign_references.found_in(text) for text in texts
+    )
+    if not has_reference:
         yield (
             f"{field}: the condition has no reference, so its outcome is the same in every run; "
             "compare a parameter or a result, as in value: $(params.NAME)"
         )
-    for where, reference in _own_references({"in": when.is_in, "notIn": when.not_in}, field):
+    literal_lists = {"in": when.is_in, "notIn": when.not_in}
+    for where, reference in _own_references(literal_lists, field):
         yield f"{where}: {reference} stays as text, because the list cannot contain references; put it in value"
 
 

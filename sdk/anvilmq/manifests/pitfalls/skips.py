@@ -15,12 +15,27 @@ def warnings(
 ) -> Iterator[str]:
     """Warn of the steps that a missing result would skip unexpectedly.
 
-    `pod_values` maps a step's name to a mapping whose values are the references in its pod.
+    A step is skipped if a result that it requires is missing. `pod_values` has the references in
+    each step's pod, by the step's name.
     """
     links = {
         step.name: _links(step, pod_values.get(step.name)) for step in spec.steps_by_field.values()
     }
     yield from _bypassed_steps(spec, links)
+    yield from _when_any_warnings(spec, links, pod_values)
+
+
+def _when_any_warnings(
+    spec: specs.TemplateSpec,
+    links: Mapping[str, bypasses.Links],
+    pod_values: Mapping[str, Mapping[str, str]],
+) -> Iterator[str]:
+    """Warn of each step that a missing result can skip although a condition in `when.any` is met.
+
+    Args:
+        links: The dependencies of every step, by the step's name.
+        pod_values: The references in each step's pod, by the step's name.
+    """
     may_lack_result = _may_lack_result(spec, links)
     for field, step in spec.steps_by_field.items():
         if step.when is None or len(step.when.any) < 2:
@@ -28,10 +43,12 @@ def warnings(
         handles_failure = step.run_if in ("Failed", "Finished") or field.startswith("finally")
         # A step that handles failure also runs in a failed run, where any other step can lack a
         # result.
-        uncertain = set(links) if handles_failure else may_lack_result
-        # Without a result that its input needs, the step could not run whatever its condition says.
-        needed_anyway = _required(_input_references(step, pod_values.get(step.name)))
-        yield from _overruled_conditions(field, step.name, step.when.any, uncertain - needed_anyway)
+        uncertain_steps = set(links) if handles_failure else may_lack_result
+        # Do not warn of a result that the step's input also needs, because the step could not run
+        # without it anyway.
+        needed_by_input = _required(_input_references(step, pod_values.get(step.name)))
+        steps_to_warn_of = uncertain_steps - needed_by_input
+        yield from _overruled_conditions(field, step.name, step.when.any, steps_to_warn_of)
 
 
 def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> Iterator[str]:
@@ -79,10 +96,10 @@ def _may_lack_result(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Link
     # A step that requires one of those results is skipped in turn, so repeat until no step is
     # added.
     while True:
-        more = {name for name, step in links.items() if step.required & names} - names
-        if not more:
+        dependents = {name for name, step in links.items() if step.required & names}
+        if dependents.issubset(names):
             return names
-        names |= more
+        names |= dependents
 
 
 def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.Links:
