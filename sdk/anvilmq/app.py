@@ -180,27 +180,35 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
                 f"extra_queues must be a list of queue names, such as ['urgent'], got {extra_queues!r}"
             )
         if isinstance(aliases, str) or not all(
-            isinstance(one, str) and option_values.is_job_name(one) for one in aliases
+            isinstance(alias, str) and option_values.is_job_name(alias) for alias in aliases
         ):
             raise ValueError(
                 f"aliases must be a list of job names, such as ['old_name'], got {aliases!r}"
             )
         if callable(on_final_failure):
             hooks.warn_if_never_run(on_final_failure, "on_final_failure", stacklevel=4)
-        final = exception_types("no_retry_on", no_retry_on)
-        retried = None if retry_on is None else exception_types("retry_on", retry_on)
+        final_errors = exception_types("no_retry_on", no_retry_on)
+        retried_errors = None if retry_on is None else exception_types("retry_on", retry_on)
 
         def define(fn: Callable[..., Any], /) -> JobDef[Any, Any]:
-            kind: type[JobDef[Any, Any]] = AsyncJob if inspect.iscoroutinefunction(fn) else PlainJob
-            definition = (kind if len(signatures.positional(fn)) > 1 else ShortJob)(
+            """Register a handler with the options above, and return its definition."""
+            job_class: type[JobDef[Any, Any]]
+            takes_job_and_payload = len(signatures.positional(fn)) > 1
+            if not takes_job_and_payload:
+                job_class = ShortJob
+            elif inspect.iscoroutinefunction(fn):
+                job_class = AsyncJob
+            else:
+                job_class = PlainJob
+            definition = job_class(
                 self,
                 queue,
                 name or fn.__name__,
                 options,
                 fn,
-                final,
+                final_errors,
                 isolation,
-                retry_on=retried,
+                retry_on=retried_errors,
                 extra_queues=extra_queues,
                 aliases=aliases,
                 ignore_result=ignore_result,

@@ -125,17 +125,15 @@ class Job(DurableCalls):
         It is also true while the handler is handling the final failure of a step or call, which
         would end the job.
         """
-        if (
-            (step := IN_STEP.get()) is not None
-            and step.attempt is self._attempt
-            and self._run.saves_outcomes
-        ):
+        step = IN_STEP.get()
+        # A step has its own tries only if it belongs to this attempt and its failures are saved.
+        if step is not None and step.attempt is self._attempt and self._run.saves_outcomes:
             return bool(step.number >= step.max_tries)
-        return (
-            self._run.is_last
-            if self._attempt.run or self._attempt.definition.strict
-            else self.attempt >= self.max_attempts
-        )
+        # The attempt has a `run` once the handler has used a durable feature, such as a step.
+        is_durable = self._attempt.run or self._attempt.definition.strict
+        if is_durable:
+            return self._run.is_last
+        return self.attempt >= self.max_attempts
 
     @property
     def starts(self) -> int:

@@ -243,23 +243,28 @@ class Graph:
         """
         remaining: dict[str, Any] = dict(options)
         message = self._new_step(name, remaining)
-        if (for_each := remaining.pop("for_each", None)) is not None:
-            message.for_each_json = references.encode(for_each)[0].decode()
-            args = item if args is None and isinstance(job, JobRef) else args
+        for_each = remaining.pop("for_each", None)
+        if for_each is not None:
+            for_each_json, _has_references = references.encode(for_each)
+            message.for_each_json = for_each_json.decode()
+            if args is None and isinstance(job, JobRef):
+                args = item
         message.parallelism = remaining.pop("parallelism", 0)
-        if (max_failures := remaining.pop("max_failures", None)) is not None:
+        max_failures = remaining.pop("max_failures", None)
+        if max_failures is not None:
             message.max_failures = max_failures
-        if not isinstance(job, Template):
-            self._specs[name] = _to_spec(job, args, remaining)
-        elif args is not None or remaining:
-            raise TypeError(
-                "a template step has no payload or job options. Pass the parameters to Template instead."
-            )
+        # The step's own options have been removed, so the remaining ones are for its job.
+        if isinstance(job, Template):
+            if args is not None or remaining:
+                raise TypeError(
+                    "a template step has no payload or job options. "
+                    "Pass the parameters to Template instead."
+                )
+            parameters_json, _has_references = references.encode(job.params)
+            message.template.name = job.name
+            message.template.parameters_json = parameters_json.decode()
         else:
-            message.template.name, message.template.parameters_json = (
-                job.name,
-                references.encode(job.params)[0].decode(),
-            )
+            self._specs[name] = _to_spec(job, args, remaining)
         self._steps[name] = message
         return Step(name)
 

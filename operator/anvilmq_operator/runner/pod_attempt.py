@@ -383,14 +383,13 @@ class PodAttempt:
         return it. If its newest pod has failed, the returned Job has an annotation that says so,
         even before that is saved.
         """
-        if (
-            live is not None
-            and attempts.finished_condition(live) is not None
-            and all(map(pod_status.is_finished, job_pods))
-        ):
-            self._unstopped_job = None  # No pod is left to wait for.
-        if live is not None and (verdict := attempts.recorded_verdict(live)) is not None:
-            raise verdict
+        if live is not None:
+            is_job_finished = attempts.finished_condition(live) is not None
+            if is_job_finished and all(map(pod_status.is_finished, job_pods)):
+                self._unstopped_job = None  # No pod is left to wait for when the attempt ends.
+            recorded_error = attempts.recorded_verdict(live)
+            if recorded_error is not None:
+                raise recorded_error
         if live is None or pods.is_deleting(live):
             # As with a CronJob, deleting the Job of a JobScheduler or FlowTemplate stops it without
             # a retry.
@@ -454,15 +453,18 @@ class PodAttempt:
         A new pod gets a new task. Each call passes the pod's latest state to its task, and None
         tells a task that its pod has been deleted or replaced.
         """
-        latest = job_pods[-1] if job_pods else None
-        if latest is not None and (self._log is None or self._log.name != latest["metadata"]["name"]):
+        if not job_pods:
+            if self._log is not None:
+                self._log.update(None)
+            return
+        newest_pod = job_pods[-1]
+        if self._log is None or self._log.name != newest_pod["metadata"]["name"]:
             if self._log is not None:
                 self._log.update(None)
             self._notes.progress.kubernetes_job = name
-            self._log = PodLog(self._cluster, self._job, self._notes, latest)
+            self._log = PodLog(self._cluster, self._job, self._notes, newest_pod)
             self._log_tasks.append(asyncio.create_task(self._log.copy()))
-        if self._log is not None:
-            self._log.update(latest)
+        self._log.update(newest_pod)
 
     async def _drain_log(self, timeout_s: float) -> None:
         """Give the tasks that copy the pods' logs this long to finish, and then cancel them."""

@@ -85,8 +85,13 @@ class PodLog:
             state = pod_status.container_state(self._pod, container)
             is_final_read = self._has_pod_ended or ("terminated" in state and not restarts)
             has_started = bool(state.keys() - {"waiting"})
-            error = await self._read(container, follow=not is_final_read) if has_started else ""
-            failures = failures + 1 if error else 0
+            error = ""
+            if has_started:
+                error = await self._read(container, follow=not is_final_read)
+            if error:
+                failures += 1
+            else:
+                failures = 0
             if failures == _FINAL_TRIES:
                 self._job.log(f"cannot read the log of container {container}: {error}", level="warning")
             if is_final_read and (not error or failures >= _FINAL_TRIES):

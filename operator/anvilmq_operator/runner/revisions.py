@@ -30,35 +30,63 @@ async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, 
     which requeues the job, if the operator has yet to publish the handler, and HandlerRemoved if it
     no longer exists. Also raises KubeError or AnvilError.
     """
-    namespace = cluster.pool.namespace
     since = cluster.now()
     # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must
     # never run.
     current = None if PLACEHOLDER in job.name else cluster.handlers.get((job.queue, job.name))
     stored = await app.client.call(GetJobResponse, GetJobRequest(job_id=job.id))
     pinned_hash = stored.pinned_spec_hashes.get(owner["name"], "")  # Empty if the run is not pinned.
-    if current and not pinned_hash:
-        return current
     if pinned_hash:
         revision = await cluster.find_shared(REVISION, revision_name(owner["uid"], pinned_hash), since)
         saved_handlers = revision["data"]["handlers"] if revision else []
         for handler in saved_handlers:
             if handler["name"] == job.name:
                 return {**handler, "owner": owner}
-    # No saved handler was found. The live template shows whether the current handler will do, or
-    # whether the operator has yet to publish one.
-    live = await cluster.kube.find(model.FLOW_TEMPLATE, namespace, owner["name"])
-    if live and pinned_hash and live["metadata"]["uid"] != owner["uid"]:
-        # A restored template has a new UID, and revisions are named after the UID.
-        raise Release(f"waiting for the operator to apply the restored FlowTemplate {owner['name']}", delay="10s")
-    # The template's current spec applies if the run is not pinned, or is pinned to that very spec.
-    if live and pinned_hash in ("", live.get("status", {}).get("appliedHash")):
-        if current and pinned_hash:
-            return current  # The revision is missing, but it would have the same handler.
-        if any(item["name"] == job.name for item in inline.handlers(model.FLOW_TEMPLATE, owner["name"], live["spec"])):
-            raise Release(f"waiting for the operator to apply FlowTemplate {owner['name']}", delay="10s")
-    if pinned_hash:
-        cause = "the revision that this run is pinned to has been deleted"
-    else:
-        cause = "the step's handler has been removed"
+        return await _substitute_for_revision(cluster, job, owner, pinned_hash, current)
+    if current:
+        return current
+    template = await cluster.kube.find(model.FLOW_TEMPLATE, cluster.pool.namespace, owner["name"])
+    if template:
+        _requeue_if_declared(job, owner["name"], template["spec"])
+    cause = "the step's handler has been removed"
     raise HandlerRemoved(f"FlowTemplate {owner['name']}: {cause}; start a new run", permanent=True)
+
+
+async def _substitute_for_revision(
+    cluster: Cluster,
+    job: Job,
+    owner: dict[str, str],
+    pinned_hash: str,
+    current_handler: dict[str, Any] | None,
+) -> dict[str, Any]:
+    """Return the step's current handler in place of one whose saved revision was not found.
+
+    That is possible only if the FlowTemplate still has the spec that the run is pinned to, whose
+    hash is `pinned_hash`. `owner` has the template's name and UID. Raises Release, which requeues
+    the job, if the operator has yet to apply the template, and otherwise HandlerRemoved.
+    """
+    name = owner["name"]
+    template = await cluster.kube.find(model.FLOW_TEMPLATE, cluster.pool.namespace, name)
+    if template:
+        if template["metadata"]["uid"] != owner["uid"]:
+            # A restored template has a new UID, and revisions are named after the UID.
+            reason = f"waiting for the operator to apply the restored FlowTemplate {name}"
+            raise Release(reason, delay="10s")
+        has_pinned_spec = template.get("status", {}).get("appliedHash") == pinned_hash
+        if has_pinned_spec:
+            if current_handler:
+                return current_handler
+            _requeue_if_declared(job, name, template["spec"])
+    cause = "the revision that this run is pinned to has been deleted"
+    raise HandlerRemoved(f"FlowTemplate {name}: {cause}; start a new run", permanent=True)
+
+
+def _requeue_if_declared(job: Job, template_name: str, spec: dict[str, Any]) -> None:
+    """Requeue a job whose handler is missing, by raising Release, if the template declares it.
+
+    In that case, the operator will publish the handler when it applies the template's `spec`.
+    """
+    declared_handlers = inline.handlers(model.FLOW_TEMPLATE, template_name, spec)
+    if any(handler["name"] == job.name for handler in declared_handlers):
+        reason = f"waiting for the operator to apply FlowTemplate {template_name}"
+        raise Release(reason, delay="10s")

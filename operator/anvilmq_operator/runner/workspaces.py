@@ -119,13 +119,20 @@ class StepWorkspace:
         await self._record(claim["metadata"]["uid"], [node.root.job for node in nodes])
 
     async def start_problem(self, job: Live, since: float) -> str:
-        """Return why the claim of a Job is not bound, if it has one. Fail the attempt if the claim is gone."""
-        if not (uid := job["metadata"]["labels"].get(render.CLAIM_UID)):
-            return ""
+        """Return why a Job's claim is not bound, or an empty string if no problem is known.
+
+        Raises HandlerFailed if the claim is gone. Cached reads are accepted if they started after
+        the time `since`.
+        """
+        uid = job["metadata"]["labels"].get(render.CLAIM_UID)
+        if not uid:
+            return ""  # The Job has no workspace.
         claim = await self._find(_CLAIM, since)
         if claim is None or not _is_intact(claim, uid):
             claim = await self._require_claim(uid)
-        warning = pods.phase(claim) == "Pending" and await self._cluster.last_warning(claim, since)
+        if pods.phase(claim) != "Pending":
+            return ""
+        warning = await self._cluster.last_warning(claim, since)
         return f"claim {self._name} is not bound: {warning}" if warning else ""
 
     async def quota_remedy(self, error: KubeError) -> str:
@@ -198,22 +205,42 @@ class StepWorkspace:
             HandlerFailed: A completed step left its files on a claim that is gone.
             NotReady: An earlier claim is still in use or being deleted.
         """
+        # Try the cache first, if that is allowed. None forces a fresh read.
         reads: list[float | None] = [None] if since is None else [since, None]
         for read_since in reads:
             owner = await self._find("Job", read_since)
             claim = await self._find(_CLAIM, read_since)
-            is_usable = bool(owner and claim and not pods.is_deleting(owner) and not pods.is_deleting(claim))
-            usable_uid = claim["metadata"]["uid"] if claim and is_usable else ""
-            if claim and owner and owner["metadata"]["labels"].get(render.CLAIM_UID) == usable_uid:
-                await self._warn_of_sharing(owner, scope)
-                return claim  # It has already been checked.
-        # The claim is missing, unusable or unchecked. The broker shows which claims the completed
-        # steps used, and the Jobs show it for the other steps. List the Jobs first, so that a step
-        # that completes in between is not missed by both.
+            if claim and owner:
+                checked_uid = owner["metadata"]["labels"].get(render.CLAIM_UID)
+                if checked_uid == _usable_claim_uid(owner, claim):
+                    await self._warn_of_sharing(owner, scope)
+                    return claim
+        return await self._prepare_claim(job, scope, path, owner, claim)
+
+    async def _prepare_claim(
+        self,
+        job: Live,
+        scope: Scope,
+        path: str,
+        owner: Live | None,
+        claim: Live | None,
+    ) -> Live:
+        """Check that no step's files are on a lost claim, and return the scope's claim.
+
+        `owner` and `claim` are None if they do not exist, and a missing claim is created. The owner
+        is labelled with the claim's UID to show that the check has passed. `job` is the manifest of
+        the step's Job, which will mount the claim at `path`. Raises NotReady while an earlier claim
+        is in use or being deleted.
+        """
+        usable_uid = _usable_claim_uid(owner, claim)
+        # The broker shows which claims the completed steps used, and the Jobs show it for the other
+        # steps. List the Jobs first, so that a step that completes in between is not missed by
+        # both.
         scope_jobs = await self._cluster.jobs(f"{pod_workspace.SCOPE}={scope.id}")
         await self._require_no_files_elsewhere(usable_uid)
-        await self._clear_jobs_of_earlier_claims(scope_jobs, usable_uid, job["metadata"]["labels"][attempt.JOB_ID])
-        has_unusable_claim = bool(claim) and not is_usable
+        own_job_id = job["metadata"]["labels"][attempt.JOB_ID]
+        await self._clear_jobs_of_earlier_claims(scope_jobs, usable_uid, own_job_id)
+        has_unusable_claim = bool(claim) and not usable_uid
         if has_unusable_claim or (owner and pods.is_deleting(owner)):
             raise NotReady(f"waiting for the deletion of the earlier claim {self._name}")
         claim = claim or await self._create_claim(job, scope, path, owner)
@@ -342,6 +369,16 @@ class StepWorkspace:
         return await self._cluster.retry_until_available(call, self._notes.report_blocked)
 
 
+def _usable_claim_uid(owner: Live | None, claim: Live | None) -> str:
+    """Return a claim's UID, or "" if the claim or the Job that owns it is gone or being deleted."""
+    if not owner or not claim:
+        return ""
+    if pods.is_deleting(owner) or pods.is_deleting(claim):
+        return ""
+    uid: str = claim["metadata"]["uid"]
+    return uid
+
+
 def _is_intact(claim: Live, uid: str) -> bool:
     return claim["metadata"]["uid"] == uid and not pods.is_deleting(claim)
 
@@ -352,27 +389,38 @@ async def _jobs(cluster: Cluster, selector: str) -> list[Live]:
 
 
 async def collect(cluster: Cluster, cleaner: cleanup.Cleaner) -> None:
-    """Periodically delete the workspaces that are no longer needed, until cancelled.
-
-    A scope is the run whose steps share a workspace. Its claim is owned by a podless Job, and is
-    deleted with that Job. The finished Jobs of its steps are deleted too, even if the owner is
-    already gone, because Kubernetes keeps a claim for as long as a pod refers to it.
-    """
+    """Periodically delete the workspaces that are no longer needed, until cancelled."""
     while True:
+        # A scope is the run whose steps share a workspace.
         jobs_by_scope = defaultdict[str, list[Live]](list)
         try:
             for metadata in await _jobs(cluster, pod_workspace.SCOPE):
-                jobs_by_scope[metadata["labels"][pod_workspace.SCOPE]].append(metadata)
+                scope_id = metadata["labels"][pod_workspace.SCOPE]
+                jobs_by_scope[scope_id].append(metadata)
             for scope_id, scope_jobs in jobs_by_scope.items():
-                owner = next((job for job in scope_jobs if job["name"] == pod_workspace.name(scope_id)), None)
-                if owner is None or await _has_expired(cluster, cleaner, scope_id, owner):
-                    for job in scope_jobs:
-                        # A step's Job must stay until its outcome has been reported to the broker.
-                        if job is owner or attempt.REPORTED in job["labels"]:
-                            await cluster.delete_job(job, "Background")
+                await _delete_if_expired(cluster, cleaner, scope_id, scope_jobs)
         except (KubeError, errors.AnvilError) as error:
             _log.warning("sweep_failed", error=str(error))
         await cluster.clock.sleep(cleanup.SWEEP_S)
+
+
+async def _delete_if_expired(
+    cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, scope_jobs: Sequence[Live]
+) -> None:
+    """Delete the workspace of the run `scope_id` if it has expired, by deleting the run's Jobs.
+
+    `scope_jobs` has their metadata. One is a podless Job that owns the claim, which is deleted with
+    it. The finished Jobs of the steps are deleted too, even if the owner is already gone, because
+    Kubernetes keeps a claim for as long as a pod refers to it.
+    """
+    owner_name = pod_workspace.name(scope_id)
+    owner = next((job for job in scope_jobs if job["name"] == owner_name), None)
+    if owner is not None and not await _has_expired(cluster, cleaner, scope_id, owner):
+        return
+    for job in scope_jobs:
+        # A step's Job must stay until its outcome has been reported to the broker.
+        if job is owner or attempt.REPORTED in job["labels"]:
+            await cluster.delete_job(job, "Background")
 
 
 async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live) -> bool:

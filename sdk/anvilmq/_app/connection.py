@@ -54,15 +54,15 @@ class AppConnection:
         if token is not None or token_file is not None:
             arguments |= {"token": token, "token_file": token_file}
         client = self._client
-        if (
-            client is not None
-            and not client.outlives_app
-            and _read_settings(arguments) != client.settings
-        ):
-            raise RuntimeError(
-                f"the app is already connected to {client.settings.address}. Call configure() before its first use, "
-                "or close the app first."
-            )
+        # A client that outlives the app belongs to a test environment or a local run, and does not
+        # use these settings.
+        if client is not None and not client.outlives_app:
+            new_settings = _read_settings(arguments)
+            if new_settings != client.settings:
+                raise RuntimeError(
+                    f"the app is already connected to {client.settings.address}. "
+                    "Call configure() before its first use, or close the app first."
+                )
         self._arguments = arguments
 
     def _ref_of(self, job: types_pb2.Job) -> JobRef[Any, Any]:

@@ -25,18 +25,19 @@ def encode(model: Any) -> bytes:
 
     The model's default JSON is preferred, because other consumers expect it and the broker compares
     those bytes when an idempotency key is reused. Aliases, computed fields and `Json` fields can
-    make it unreadable, in which case a round-trip form is used.
+    make it unreadable, in which case a round-trip form is used. Raises ValueError if the model has
+    a secret, which pydantic would replace with asterisks.
     """
     serializer = model.__pydantic_serializer__
     default: bytes = serializer.to_json(model)
-    if (
-        _SECRET_MASK in default
-        and (path := next(_secret_paths(serializer.to_python(model)), None)) is not None
-    ):
-        raise ValueError(
-            f"{type(model).__name__}{path} is a secret and would be stored as asterisks. "
-            "Send a reference to it instead, or add a field_serializer that returns get_secret_value()"
-        )
+    if _SECRET_MASK in default:
+        secret_path = next(_secret_paths(serializer.to_python(model)), None)
+        if secret_path is not None:
+            raise ValueError(
+                f"{type(model).__name__}{secret_path} is a secret and would be stored as "
+                "asterisks. Send a reference to it instead, or add a field_serializer that "
+                "returns get_secret_value()"
+            )
     alternatives = [
         serializer.to_json(model, round_trip=True, by_alias=by_alias) for by_alias in (False, True)
     ]

@@ -213,12 +213,17 @@ def _raise_on_wakeup(task: Task, kind: type[BaseException], members: list[Task])
 
 
 def _wakers(tasks: Iterable[Task]) -> dict[Any, list[Task]]:
-    """Map futures to the tasks whose done callbacks refer to them. That is how every library waits for a task."""
+    """Map each future to the tasks whose completion may resolve it.
+
+    Functions such as `asyncio.gather` wait for a task by giving it a done callback that resolves a
+    future. This finds the futures that a task's callbacks refer to, then those that their callbacks
+    refer to, and so on. It does not follow references to other tasks.
+    """
     wakers = defaultdict(list)
     for task in tasks:
         futures: list[Any] = [task]
-        for future in futures:
-            callbacks = [callback for callback, _ in callbacks_of(future)]
+        for future in futures:  # The list grows during the loop.
+            callbacks = [callback for callback, _context in callbacks_of(future)]
             for woken in _futures_in(callbacks, _CALLBACK_DEPTH):
                 if woken not in futures and not isinstance(woken, asyncio.Task):
                     futures.append(woken)

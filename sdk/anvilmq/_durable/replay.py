@@ -425,30 +425,58 @@ class Replay:
     def _decide(self, loop: asyncio.AbstractEventLoop) -> None:
         """Let the next branch continue, or end the run if none can."""
         if self.suspended:
-            _wake(
-                [*self._by_turn.values(), *self._starting, *self._parked, *self._catching_up],
-                proceed=False,
-            )
-            if self._finishing and not self._running:
-                _wake([self._finishing])
+            self._suspend_blocked_branches()
             return
-        if self._pauses or self._continue_in_order():
+        if self._pauses:
+            return  # No branch may receive an outcome while one is inside a `paused` block.
+        if self._continue_in_order():
             return
+        # The usual order is stuck. Tasks that are busy outside any step get a limited time to reach
+        # one.
         survey = self._survey()
         if any(self._keeps_waiting_for(busy, loop.time()) for busy in survey.busy):
             return
+        # These branches were waiting for the others to replay as much as they could.
         if _wake(self._catching_up):
             return
         if self._missing_work and any(busy.is_awaited for busy in survey.busy):
-            # That branch may yet reach the work, for example once it has a lock.
+            # A strict run must reach all the work that earlier runs saved. Drop that requirement,
+            # because a busy branch may yet reach the work, for example once it has a lock.
             self.history.is_strict = False
-        # No branch can reach the next saved turn, because it was cancelled or the handler has
-        # changed.
-        turn = min((turn for turn in self._by_turn if turn in self._saved_turns), default=0)
-        if turn and not (self.cancelling and self._parked and 0 < self.cancel_turn < turn):
-            _wake([self._by_turn[turn]])
-        elif not (self._admit() or self._running or self._new_turns):
-            self._end_run(survey)
+        if self._skip_unreachable_turns():
+            return
+        has_started_branches = self._admit()
+        if has_started_branches or self._running or self._new_turns:
+            return  # Work is in progress, or a new outcome has yet to reach its branch.
+        self._end_run(survey)
+
+    def _suspend_blocked_branches(self) -> None:
+        """Make each branch that is blocked in a step or wait raise Suspended.
+
+        If the handler has ended and is waiting in `finish`, wake it once no step is running.
+        """
+        blocked = [*self._by_turn.values(), *self._starting, *self._parked, *self._catching_up]
+        _wake(blocked, proceed=False)
+        if self._finishing and not self._running:
+            _wake([self._finishing])
+
+    def _skip_unreachable_turns(self) -> bool:
+        """Wake the branch that waits for the earliest saved turn, and return whether there is one.
+
+        This is for a replay in which no branch can reach the next saved turn, because its branch
+        was cancelled or the handler has changed. If the job's cancellation must reach the handler
+        at an earlier turn, no branch is woken and the result is False.
+        """
+        awaited_turns = [turn for turn in self._by_turn if turn in self._saved_turns]
+        if not awaited_turns:
+            return False
+        turn = min(awaited_turns)
+        # A cancellation is delivered to the parked branches, which are those in a durable wait.
+        can_deliver_cancellation = self.cancelling and bool(self._parked)
+        if can_deliver_cancellation and 0 < self.cancel_turn < turn:  # 0 means no turn yet.
+            return False
+        _wake([self._by_turn[turn]])
+        return True
 
     def _continue_in_order(self) -> bool:
         """Wake the branch whose turn it is, or those that can start. Return whether the run is making progress."""

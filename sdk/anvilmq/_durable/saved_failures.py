@@ -88,47 +88,69 @@ def removed_class(failure: types.Checkpoint) -> str:
 
 
 def _describe(error: Any, text: str) -> _Saved:
+    """Return the stored form of an exception whose message is `text`."""
+    # An OSError leaves its file names out of `args`, but `__reduce__` includes them.
     args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args
     bases = [base for base in type(error).__mro__ if issubclass(base, Exception)]
     saved = _Saved(
-        [(base.__module__, base.__qualname__) for base in bases],
-        text,
-        [arg if _size(arg) is not None else str(arg)[:_MAX_VALUE_BYTES] for arg in args],
+        classes=[(base.__module__, base.__qualname__) for base in bases],
+        text=text,
+        args=[_storable_argument(arg) for arg in args],
         enum_args={
             index: error_parts.save("", arg)
             for index, arg in enumerate(args)
             if isinstance(arg, enum.Enum)
         },
     )
-    slots = (
-        name
-        for base in bases
-        if "__slots__" in vars(base)
-        for name, slot in vars(base).items()
-        if inspect.ismemberdescriptor(slot)
-    )
-    values, size, parts_size = (
-        vars(error) | {name: getattr(error, name) for name in slots if hasattr(error, name)},
-        0,
-        0,
-    )
-    for name, value in values.items():
-        if (
-            (used := _size(value)) is not None
-            and size + used <= _MAX_ATTRIBUTES_BYTES
-            and name in vars(error)
-        ):
-            saved.attributes[name], size = value, size + used
-        needs_part = name not in saved.attributes or isinstance(value, enum.Enum)
-        if needs_part and not name.startswith(("__", "_anvilmq")):
-            parts_size += len(msgspec.json.encode(part := error_parts.save(name, value)))
-            saved.parts[name] = part if parts_size <= _MAX_VALUE_BYTES else None
+    _save_attributes(error, bases, saved)
     if find_class("pydantic_core", "ValidationError", Exception) in bases:
         saved.args = [error.title]
         saved.violations = [
             (item["type"], item["loc"], item["msg"][:200]) for item in error.errors()[:100]
         ]
     return saved
+
+
+def _storable_argument(arg: object) -> object:
+    """Return an exception's argument if it is small, plain JSON, or else its truncated text."""
+    is_plain_json = _size(arg) is not None
+    return arg if is_plain_json else str(arg)[:_MAX_VALUE_BYTES]
+
+
+def _save_attributes(error: Any, bases: list[type[Exception]], saved: _Saved) -> None:
+    """Copy an exception's attributes into `saved`, within size limits.
+
+    Plain JSON values from its `__dict__` go into `saved.attributes` while there is room. The other
+    values, and enums, are converted and go into `saved.parts`, where None marks one that was left
+    out. `bases` has the exception's class and its base classes.
+    """
+    values = vars(error) | _slot_values(error, bases)
+    attributes_size = 0
+    parts_size = 0
+    for name, value in values.items():
+        json_size = _size(value)  # None unless the value is small, plain JSON.
+        if json_size is not None:
+            has_room = attributes_size + json_size <= _MAX_ATTRIBUTES_BYTES
+            if has_room and name in vars(error):
+                saved.attributes[name] = value
+                attributes_size += json_size
+        needs_part = name not in saved.attributes or isinstance(value, enum.Enum)
+        if needs_part and not name.startswith(("__", "_anvilmq")):
+            part = error_parts.save(name, value)
+            parts_size += len(msgspec.json.encode(part))
+            saved.parts[name] = part if parts_size <= _MAX_VALUE_BYTES else None
+
+
+def _slot_values(error: Any, bases: list[type[Exception]]) -> dict[str, Any]:
+    """Return the attributes that an exception has set in the `__slots__` of these classes."""
+    values = {}
+    for base in bases:
+        if "__slots__" not in vars(base):
+            continue
+        for name, member in vars(base).items():
+            if inspect.ismemberdescriptor(member) and hasattr(error, name):
+                values[name] = getattr(error, name)
+    return values
 
 
 def _rebuild(

@@ -82,6 +82,7 @@ def read_settings(
     def tls_file(
         variable: str, description: str, argument: str | os.PathLike[str] | None
     ) -> Path | None:
+        """Return the file that the argument or else the variable names, or None without TLS."""
         if argument and not tls:
             raise errors.SettingInvalid(
                 variable, f"{description} requires TLS. Change the URL to anvilmqs://{address}"
@@ -89,19 +90,18 @@ def read_settings(
         return _existing_file(variable, argument or env.get(variable)) if tls else None
 
     roots = tls_file("ANVILMQ_CA_FILE", "a CA file", ca_file)
-    if (
-        tls
-        and roots is None
-        and (grpc_roots := Path(env.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", ""))).is_file()
-    ):
-        roots = grpc_roots
+    if tls and roots is None:
+        grpc_roots = Path(env.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", ""))
+        if grpc_roots.is_file():
+            roots = grpc_roots
     certificate = tls_file("ANVILMQ_CLIENT_CERT_FILE", "a client certificate", client_cert_file)
     key = tls_file("ANVILMQ_CLIENT_KEY_FILE", "a client key", client_key_file)
     if key is not None and certificate is None:
         raise errors.SettingInvalid(
             "ANVILMQ_CLIENT_CERT_FILE", "must be set when a client key is set"
         )
-    if (transport := env.get("ANVILMQ_TRANSPORT") or "auto") not in {"auto", "grpcio", "grpclib"}:
+    transport = env.get("ANVILMQ_TRANSPORT") or "auto"
+    if transport not in {"auto", "grpcio", "grpclib"}:
         raise errors.SettingInvalid(
             "ANVILMQ_TRANSPORT", f"must be auto, grpcio or grpclib, got {transport!r}"
         )

@@ -75,6 +75,7 @@ class OptionCheck:
             task.cancel()
 
     async def _compare(self, definition: JobDef[Any, Any], delivery: wire.Delivery) -> None:
+        """Warn about the handler's options that a job from a scheduler does not have."""
         actual = types.JobSpec(
             priority=delivery.priority, headers=delivery.headers, labels=delivery.labels
         )
@@ -91,19 +92,24 @@ class OptionCheck:
         else:
             actual.policy.CopyFrom(job.policy)
             if job.expires_at_ms:
-                actual.MergeFrom(
-                    _to_spec({"expires_after": definition.options.get("expires_after")})
-                )
-        missing = [
-            name
-            for name, value in definition.options.items()
-            # The idempotency mode is irrelevant to a job without a key.
-            if name != "idempotency_mode"
-            and value is not None
-            and not _contains(actual, _to_spec({name: value}))
-        ]
+                # The job has an expiry time and not a duration, so any expiry counts as a match.
+                expires_after = definition.options.get("expires_after")
+                actual.MergeFrom(_to_spec({"expires_after": expires_after}))
+        missing = _missing_options(definition, actual)
         if missing:
             _warn(definition, missing, f"{remedy}.")
+
+
+def _missing_options(definition: JobDef[Any, Any], actual: types.JobSpec) -> list[str]:
+    """Return the names of the handler's options whose values a scheduled job's spec lacks."""
+    missing = []
+    for name, value in definition.options.items():
+        # The idempotency mode is irrelevant to a job without a key.
+        if name == "idempotency_mode" or value is None:
+            continue
+        if not _contains(actual, _to_spec({name: value})):
+            missing.append(name)
+    return missing
 
 
 def _to_spec(values: dict[str, Any]) -> types.JobSpec:

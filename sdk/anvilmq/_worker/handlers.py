@@ -94,7 +94,8 @@ class Handlers:
     # Methods that run on the handler loop
 
     def _start(self, attempts: Sequence[Attempt]) -> None:
-        suspending = self._suspending
+        """Run async attempts in one shared task, except those that are likely to suspend."""
+        suspending = self._suspending  # The handlers that suspended on their previous run.
         if suspending:
             separate = [attempt for attempt in attempts if attempt.definition in suspending]
             if separate:

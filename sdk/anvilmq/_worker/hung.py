@@ -46,26 +46,36 @@ class HungHandlers:
         return ""
 
     def check(self, now: float) -> None:
+        """Forget the hung handlers that have finished, find new ones, and free their slots."""
         self._hung = [attempt for attempt in self._hung if not attempt.finished]
         self._replaced.intersection_update(self._hung)
-        for attempt in [
+        self._find_newly_hung(now)
+        self._free_slots()
+
+    def _find_newly_hung(self, now: float) -> None:
+        """Record and log as hung each watched attempt that is still running at its deadline."""
+        finished_or_overdue = [
             attempt
             for attempt, deadline in self._deadlines.items()
             if attempt.finished or deadline <= now
-        ]:
+        ]
+        for attempt in finished_or_overdue:
             del self._deadlines[attempt]
             if not attempt.finished:
                 self._hung.append(attempt)
                 self._report(attempt)
+
+    def _free_slots(self) -> None:
+        """Free the slots of the first `limit` hung handlers, and start waiting jobs in them."""
         for attempt in self._hung[: self._limit]:
             if attempt in self._replaced:
-                continue
+                continue  # Its slot has already been freed.
             # Do not free the slot while the event loop is blocked, because the next job could not
             # run either.
             if attempt.definition.is_async and self._watchdog.is_blocked:
                 continue
             self._replaced.add(attempt)
-            if successor := attempt.slots.free(attempt, None):
+            if successor := attempt.slots.free(attempt, run_s=None):
                 self._handlers.start([successor])
 
     def _report(self, attempt: Attempt) -> None:

@@ -168,25 +168,25 @@ class _Kept(msgspec.Struct):
 
 
 def main() -> None:
-    """Run the keeper until its worker has gone."""
-    # The worker's tasks continue during a graceful shutdown.
-    for number in (
-        signal.SIGTERM,
-        signal.SIGINT,
-    ):
+    """Run the keeper, which renews each lease when it is due, until its worker has gone."""
+    # Ignore shutdown signals, because the worker's tasks continue during a graceful shutdown.
+    for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)
-    worker, settings = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by the worker
+    worker_pid, settings = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by the worker
     client = Client.over_grpc(settings)
-    kept: dict[str, _Kept] = {}
+    kept: dict[str, _Kept] = {}  # By lease token. The thread updates it from the worker's lines.
     threading.Thread(target=_read, args=[kept], daemon=True).start()
-    os.write(1, b".")
-    # A process that a task has forked can keep the pipe open after the worker's death.
-    while (state := _state(worker)) != "gone":
+    os.write(1, b".")  # Tell the worker that the keeper has started.
+    # Poll the worker's process instead of relying on the end of stdin. A process that a task has
+    # forked can keep that pipe open after the worker's death.
+    while (state := _state(worker_pid)) != "gone":
         now = time.monotonic()
         all_due = [(token, lease) for token, lease in list(kept.items()) if lease.renew_at <= now]
         due = all_due[:_MAX_RENEWALS]
         # A worker that a signal has stopped is not healthy, so its leases must expire.
-        if not due or state == "stopped" or not _renew(client, due, kept):
+        should_renew = bool(due) and state != "stopped"
+        has_renewed = should_renew and _renew(client, due, kept)
+        if not has_renewed:
             time.sleep(_TICK_S)
     os._exit(0)
 

@@ -64,26 +64,32 @@ def from_exception(attempt: Attempt, error: BaseException) -> AttemptResult:
 
 
 def conclude(attempt: Attempt, replay: Replay, ending: AttemptResult) -> Routine[AttemptResult]:
-    """Wait for a durable handler's other branches, and return the outcome of the whole run."""
+    """Wait for a durable handler's other branches, and return the outcome of the whole run.
+
+    `ending` is the outcome of the handler's own function. It is overridden if the replay was
+    aborted, does not match the job's saved history, or has suspended. To hold a job is to requeue
+    it with a delay, without using an attempt.
+    """
     try:
         yield from replay.finish(failed=ending.error is not None)
         yield from patches.abandon_after(attempt.run, ending.error)
     except asyncio.CancelledError as error:
         return from_exception(attempt, error)
     if ending.settlement is None:
-        return ending
+        return ending  # The lease has been lost, so there is nothing to report.
     if attempt.cause is not None and isinstance(ending.error, asyncio.CancelledError):
-        return ending
+        return ending  # The worker interrupted the handler.
     if _is_temporary(replay.abort_error):
         return _hold(
             attempt, f"a request to the broker failed, and will be repeated: {replay.abort_error}"
         )
     if replay.abort_error is not None:
         return from_exception(attempt, replay.abort_error)
-    if reason := replay.hold_reason or _misfit(attempt, replay, ending):
-        return _hold(attempt, reason)
+    hold_reason = replay.hold_reason or _history_mismatch(attempt, replay, ending)
+    if hold_reason:
+        return _hold(attempt, hold_reason)
     if replay.suspended:
-        # The handler may have caught the exception, for example with
+        # The handler may have caught Suspended, for example with
         # `gather(..., return_exceptions=True)`.
         return suspend(attempt, replay, outcomes.Suspended())
     if ending.error is None or is_only(ending.error, outcomes.CancelRequested):
@@ -102,28 +108,30 @@ def _is_temporary(error: Exception | None) -> bool:
     return is_full or (isinstance(error, errors.CallError) and is_transient(error))
 
 
-def _misfit(attempt: Attempt, replay: Replay, ending: AttemptResult) -> str:
-    """Return why the run must not end like this, given the part of the job's history that it has not reached."""
+def _history_mismatch(attempt: Attempt, replay: Replay, ending: AttemptResult) -> str:
+    """Describe how a durable run fell short of what earlier runs saved, or return "" to accept it.
+
+    A mismatch suggests that the handler's code has changed. Either a strict handler's last attempt
+    failed before a saved step, or the run missed a `job.patched()` call that the job has taken.
+    """
     error = ending.error
-    is_final = ending.is_final or (error is not None and replay.failures.caused(error))
+    # A step's saved failure that leaves the handler ends the job too.
+    ends_job = ending.is_final or (error is not None and replay.failures.caused(error))
     if replay.cancel_calls_ms:
-        return ""
-    if isinstance(error, Exception) and not (is_final or replay.suspended):
-        return ""
-    is_bug = isinstance(error, Exception) and not (
-        replay.suspended or isinstance(error, outcomes.Outcome)
-    )
-    if (
-        error is not None
-        and is_bug
-        and attempt.definition.strict
-        and (skipped := replay.history.unreached())
-    ):
-        described = describe(error)
-        return (
-            f"the handler failed before it reached {skipped[0].name!r}, which an earlier run saved. "
-            f"Fix it or roll it back. {described.type}: {described.message}"
-        )
+        return ""  # The run is suspending only to cancel the jobs that it has called.
+    if isinstance(error, Exception) and not replay.suspended:
+        if not ends_job:
+            return ""  # The job will run again, and can reach the rest then.
+        is_deliberate = isinstance(error, outcomes.Outcome)
+        if attempt.definition.strict and not is_deliberate:
+            skipped = replay.history.unreached()
+            if skipped:
+                described = describe(error)
+                return (
+                    f"the handler failed before it reached {skipped[0].name!r}, "
+                    "which an earlier run saved. "
+                    f"Fix it or roll it back. {described.type}: {described.message}"
+                )
     return replay.history.missing_patch()
 
 

@@ -33,26 +33,33 @@ def length(anvil: Anvil, queue: str) -> int:
 def purge(anvil: Anvil, queue: str) -> int:
     """Delete the waiting and postponed tasks, and return their number.
 
-    On Redis, workers hold the retries and the tasks with an `eta`, so these are deleted only if the
-    queue has none.
+    Retries and tasks with an `eta` are deleted too, but only if the queue has no workers. This
+    matches Celery on Redis, where a purge misses them once a worker has fetched them.
     """
-    if (info := _find(anvil, queue)) is None:
+    info = _find(anvil, queue)
+    if info is None:
         return 0
+    if not info.workers:
+        return anvil.queue(queue).delete_jobs_sync(states=["waiting", "delayed"]).changed
+    postponed_count = _delete_postponed(anvil, info)
+    waiting_count = anvil.queue(queue).delete_jobs_sync(states=["waiting"]).changed
+    return postponed_count + waiting_count
+
+
+def _delete_postponed(anvil: Anvil, info: QueueInfo) -> int:
+    """Delete a queue's postponed tasks, in batches of concurrent calls, and return their number."""
     deleted = 0
-    with contextlib.suppress(errors.Unimplemented):
-        for job_ids in _postponed_pages(anvil, info) if info.workers else ():
+    with contextlib.suppress(errors.Unimplemented):  # An older broker cannot list them.
+        for job_ids in _postponed_pages(anvil, info):
             for start in range(0, len(job_ids), _messages.CONCURRENT_CALLS):
-                requests = [
-                    jobs.DeleteJobRequest(job_id=one)
-                    for one in job_ids[start : start + _messages.CONCURRENT_CALLS]
-                ]
+                batch = job_ids[start : start + _messages.CONCURRENT_CALLS]
+                requests = [jobs.DeleteJobRequest(job_id=job_id) for job_id in batch]
                 calls = [anvil.client.call(jobs.DeleteJobResponse, request) for request in requests]
                 for call in calls:
-                    # A worker has taken it.
+                    # A worker may have taken the job since it was listed.
                     with contextlib.suppress(errors.JobNotFound, errors.FailedPrecondition):
                         deleted += call.result().deleted_count
-    delete = anvil.queue(queue).delete_jobs_sync
-    return deleted + delete(states=["waiting"] if info.workers else ["waiting", "delayed"]).changed
+    return deleted
 
 
 def _find(anvil: Anvil, queue: str) -> QueueInfo | None:

@@ -127,46 +127,65 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         anvil.registry.resolvers.append(lambda *_: anvil.registry.get(queues[0], ANY_NAME))
 
     def start(self, c: Any) -> None:
+        """Connect to the consumer's event loop, pool and timer. On the first call, start feeding.
+
+        Shuts the worker down if Celery's pool lacks a private attribute that this package needs.
+        """
         if problems := list(_internals.changed_in_pool(c)):
             _log.critical("worker_refused: %s", " ".join(problems))
             raise exceptions.WorkerShutdown(1)
-        if c.hub is not None:
+        if c.hub is not None:  # The hub is Celery's event loop, which not every pool uses.
             c.hub.add_reader(self.handler.inbox.reader, self.handler.inbox.run_all)
         if _internals.has_pipes(c):
             c.pool.flush = self.deliveries.flush
         self._timer = c.timer.call_repeatedly(1.0, self.refresh)
-        if self._is_started:  # The consumer is restarting.
-            return
-        # Tasks share the interpreter with the thread that renews leases.
-        if not isinstance(c.pool, prefork.TaskPool):
+        if not self._is_started:  # Celery calls this again whenever the consumer restarts.
+            self._start_feeding(c)
+
+    def _start_feeding(self, c: Any) -> None:
+        """Start the background threads and, unless the program runs it, the SDK's worker."""
+        is_prefork = isinstance(c.pool, prefork.TaskPool)
+        if not is_prefork:
+            # Tasks run in this process and can hold the GIL, so another process renews the leases.
             self.handler.keeper = LeaseKeeper(self._anvil.client.settings)
             self.handler.keeper.ensure_running()
         self._is_started = True
-        has_time_limits = c.pool.is_green or isinstance(c.pool, prefork.TaskPool)
+        has_time_limits = c.pool.is_green or is_prefork
         for warning in _checks.warnings(c.app, has_time_limits):
             _log.warning("setting_not_applied: %s", warning)
         queues = [queue.name for queue in c.task_consumer.queues]
         self.refresh()
-        worker = None
-        if not self.is_hosted:
-            app = Anvil()
-            app.use_client(self._anvil.client)
-            self.register(app, queues)
-            worker = Worker(
-                app, queues=queues, concurrency=self.handler.concurrency, **self.options
-            )
-        # The ID of a hosted worker is not known here.
-        worker_id = worker.id if worker else c.hostname
-        arguments = [queues, worker_id, self._declare(queues, worker_id)]
-        threading.Thread(target=self._maintain_schedulers, args=arguments, daemon=True).start()
-        arguments = [self._anvil, self.deliveries.callbacks, self._stopped]
-        threading.Thread(target=_endings.watch, args=arguments, daemon=True).start()
-        if worker is not None:
-            self._anvil.client.io.run(worker.start).result()
-            assert worker.runtime is not None
-            worker.runtime.dispatcher.awaits_broker = True
-            worker.runtime.dispatcher.finished.add_done_callback(self._on_finished)
-            self._worker = worker
+        if self.is_hosted:
+            # The ID of a hosted worker is not known here.
+            self._start_threads(queues, worker_id=c.hostname)
+            return
+        app = Anvil()
+        app.use_client(self._anvil.client)
+        self.register(app, queues)
+        worker = Worker(app, queues=queues, concurrency=self.handler.concurrency, **self.options)
+        self._start_threads(queues, worker_id=worker.id)
+        self._start_worker(worker)
+
+    def _start_threads(self, queues: list[str], worker_id: str) -> None:
+        """Store the app's schedulers, and start two threads.
+
+        One keeps the schedulers stored. The other watches for jobs that the broker has cancelled or
+        failed, so that Celery can record their outcome.
+        """
+        scheduler_names = self._declare(queues, worker_id)
+        scheduler_args = [queues, worker_id, scheduler_names]
+        threading.Thread(target=self._maintain_schedulers, args=scheduler_args, daemon=True).start()
+        watch_args = [self._anvil, self.deliveries.callbacks, self._stopped]
+        threading.Thread(target=_endings.watch, args=watch_args, daemon=True).start()
+
+    def _start_worker(self, worker: Worker) -> None:
+        """Start the SDK's worker on the I/O thread, and arrange for Celery to stop when it does."""
+        self._anvil.client.io.run(worker.start).result()
+        assert worker.runtime is not None
+        # At shutdown, wait for a broker that is down, so that the last outcomes are reported.
+        worker.runtime.dispatcher.awaits_broker = True
+        worker.runtime.dispatcher.finished.add_done_callback(self._on_finished)
+        self._worker = worker
 
     def subscribe(self, queue: str, callback: Callable[[Any], None] | None) -> None:
         """Add a queue, or remove it if there is no callback."""

@@ -21,6 +21,10 @@ _log = logging.getLogger("anvilmq.celery")
 
 
 def _prepare_worker(sender: Any, **_: object) -> None:
+    """On Celery's `worker_init` signal, check the settings and add AnvilMQ's bootstep.
+
+    Does nothing for a worker of another broker. An unusable setting stops the worker.
+    """
     if not isinstance(sender, WorkController):
         return
     if not _connection.is_anvilmq(sender.app.conf.broker_read_url):
@@ -29,14 +33,16 @@ def _prepare_worker(sender: Any, **_: object) -> None:
 
     celery = sender.app
     if celery.conf.worker_direct:
+        # This setting is not supported, so drop the queue that Celery has added for it.
         celery.amqp.queues.deselect([worker_direct(sender.hostname).name])
-    pool = getattr(sender.pool_cls, "__module__", sender.pool_cls)
-    if problems := list(_checks.errors(celery, pool)):
+    # `pool_cls` is either the pool's class or its name.
+    pool_name = getattr(sender.pool_cls, "__module__", sender.pool_cls)
+    if problems := list(_checks.errors(celery, pool_name)):
         raise _checks.Refused("\n".join(f"error: {problem}" for problem in problems))
     try:
-        _connection.prepare_to_fork(
-            _connection.connect(celery.conf.broker_read_url, celery.conf.broker_transport_options)
-        )
+        conf = celery.conf
+        anvil = _connection.connect(conf.broker_read_url, conf.broker_transport_options)
+        _connection.prepare_to_fork(anvil)
     except errors.SettingInvalid as error:
         raise _checks.Refused(f"error: {error}") from error
     _broadcasts.SERVED.update(queue.name for queue in celery.amqp.queues.consume_from.values())

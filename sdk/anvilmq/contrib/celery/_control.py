@@ -49,6 +49,8 @@ _INSPECTIONS: Final = (
     "stats",
 )
 _REVOCATIONS: Final = ("revoke", "revoke_by_stamped_headers")
+_WITH_FALLBACK: Final = (*_INSPECTIONS, *_REVOCATIONS, "shutdown")
+"""The commands that the caller can perform through the broker, without reaching the workers."""
 _ENDED: Final = (errors.JobNotFound, errors.JobStateConflict)
 _FULL_CONTROL: Final = ("admin", "work")
 
@@ -73,32 +75,55 @@ def is_authorized(celery: Any, message: Any, scopes: Sequence[str]) -> bool:
 def run(
     anvil: Anvil, celery: Any, command: Mapping[str, Any], request: BroadcastRequest
 ) -> tuple[int, list[Any]]:
-    """Send a command. Return the cursor that precedes the workers' replies, and the replies from the broker's records."""
-    method, arguments, sent = command["method"], command["arguments"], BroadcastResponse()
-    has_fallback = method in (*_INSPECTIONS, *_REVOCATIONS, "shutdown")
-    request.scopes.extend(scopes_for(method))
-    if request.scopes == ["read"] and celery.control.mailbox.serializer not in (None, "json"):
-        request.scopes[:] = _FULL_CONTROL
-    if method != "scheduled" and celery.conf.worker_enable_remote_control:
-        with contextlib.suppress(
-            *(errors.Unimplemented, errors.PermissionDenied) if has_fallback else ()
-        ):
-            sent = anvil.client.call(BroadcastResponse, request).result()
+    """Broadcast a command to the workers, and perform the parts that need the broker's records.
+
+    Returns:
+        The cursor from which to read the workers' replies, which is 0 if nothing was broadcast, and
+        the replies that were built here for the workers that the broadcast did not reach.
+    """
+    method = command["method"]
+    arguments = command["arguments"]
+    sent = _broadcast(anvil, celery, method, request)
     if method == "revoke":
         task_ids = [str(task_id) for task_id in maybe_list(arguments["task_id"]) or () if task_id]
         _revoke(anvil, celery, task_ids, bool(arguments.get("terminate")))
     elif method == "revoke_by_stamped_headers":
+        # Without a result backend to store the revocation, only the workers can remember it.
         is_left_to_workers = sent.cursor and isinstance(celery.backend, DisabledBackend)
         if not is_left_to_workers:
             _revoke_stamps(anvil, celery, arguments["headers"], bool(arguments.get("terminate")))
-    if not has_fallback or (method in _REVOCATIONS and "reply_to" not in command):
+    is_revocation_without_reply = method in _REVOCATIONS and "reply_to" not in command
+    if method not in _WITH_FALLBACK or is_revocation_without_reply:
         return sent.cursor, []
-    return sent.cursor, [
-        {worker.identity.name: _reply(anvil, celery, worker, method, arguments)}
-        for worker in connected_workers(anvil)
-        if _is_addressed(worker.identity.name, command)
-        and not _is_reached(worker, sent.queue_patterns)
-    ]
+    replies = []
+    for worker in connected_workers(anvil):
+        name = worker.identity.name
+        if _is_addressed(name, command) and not _is_reached(worker, sent.queue_patterns):
+            replies.append({name: _reply(anvil, celery, worker, method, arguments)})
+    return sent.cursor, replies
+
+
+def _broadcast(
+    anvil: Anvil, celery: Any, method: str, request: BroadcastRequest
+) -> BroadcastResponse:
+    """Add the scopes that a command needs to its request, and broadcast it to the workers.
+
+    Returns an empty response if nothing was broadcast. If the broker refuses, that is an error
+    only for a command that the caller cannot perform without the workers.
+    """
+    request.scopes.extend(scopes_for(method))
+    if request.scopes == ["read"] and celery.control.mailbox.serializer not in (None, "json"):
+        # Workers accept only JSON from a read-only token, because unpickling can run code.
+        request.scopes[:] = _FULL_CONTROL
+    # Delayed tasks wait in the broker, so workers have nothing to report for "scheduled".
+    if method == "scheduled" or not celery.conf.worker_enable_remote_control:
+        return BroadcastResponse()
+    try:
+        return anvil.client.call(BroadcastResponse, request).result()
+    except (errors.Unimplemented, errors.PermissionDenied):
+        if method not in _WITH_FALLBACK:
+            raise
+        return BroadcastResponse()
 
 
 def _is_reached(worker: workers.Worker, patterns: Sequence[str]) -> bool:

@@ -85,18 +85,28 @@ class Deliveries:
             delivery.end(ending)
 
     def _deliver(self, delivery: Delivery, was_started: bool) -> _requests.Ending:
-        message, name = delivery.message, delivery.message.headers["task"]
-        if not (callback := self.callbacks.get(delivery.job.queue)):
+        """Pass a task to Celery's consumer and return None, or return the outcome that ends it.
+
+        `was_started` means that an earlier delivery of the task began to run. Returning a Release
+        requeues the job.
+        """
+        message = delivery.message
+        name = message.headers["task"]
+        callback = self.callbacks.get(delivery.job.queue)
+        if not callback:
             return Release("the worker no longer serves this queue")
         if error := _requests.refuse(self.consumer, delivery.payload, message):
-            return error
+            return error  # The task is unknown or cannot be decoded.
         if was_started and not self.consumer.app.tasks[name].acks_late:
+            # Without `acks_late`, a task must not run twice, so it ends as lost with its worker.
             return _requests.lose(self.consumer, delivery.payload)
         is_revoked = delivery.payload["id"] in worker_state.revoked
         if not is_revoked and (wait_s := self._rate_delay_s(name)):
+            # After many postponements, stop counting them toward the job's `max_starts`.
             release = UncountedRelease if delivery.job.starts > _COUNTED_STARTS else Release
             return release("the task has reached its rate limit", delay=_messages.delay(wait_s))
         callback(message)
+        # `request` is set when Celery is ready to run the task. Until then, the task is parked.
         if delivery.request is None and not delivery.has_ended:
             self.parked.add(delivery)
             self._on_change()

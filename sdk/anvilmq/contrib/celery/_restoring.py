@@ -25,13 +25,17 @@ _CHECK_S: Final = 20.0
 def watch(
     anvil: Anvil, celery: Any, queues: Collection[str], worker: str, stopped: threading.Event
 ) -> None:
-    """Check the app's schedulers periodically until `stopped` is set."""
-    suspected: set[tuple[str, object]] = set()
-    last_problem = ""
+    """Periodically restore this worker's entries over orphaned schedulers, until `stopped` is set.
+
+    A scheduler is an orphan if the worker that stored it is not connected. It is restored only if
+    two successive checks find that, because the worker may just be reconnecting.
+    """
+    previous_orphans: set[tuple[str, object]] = set()
+    last_error_type = ""
     while not stopped.wait(_CHECK_S):
         try:
             orphans = _orphans(anvil, celery)
-            names = {name for name, _ in orphans & suspected}
+            names = {name for name, _worker_id in orphans & previous_orphans}
             if names:
                 restored = _schedules.declare(anvil, celery, queues, worker, only=names)
                 if restored:
@@ -39,11 +43,14 @@ def watch(
                         "schedulers_restored: %s, because the worker that stored them has gone",
                         ", ".join(restored),
                     )
-            suspected, last_problem = orphans, ""
+            previous_orphans = orphans
+            last_error_type = ""
         except Exception as error:  # noqa: BLE001 - the app's routers can raise anything
-            if type(error).__name__ != last_problem and not stopped.is_set():
+            is_repeated = type(error).__name__ == last_error_type
+            if not is_repeated and not stopped.is_set():
                 _log.warning("schedulers_not_restored: %s", error)
-            suspected, last_problem = set(), type(error).__name__
+            previous_orphans = set()
+            last_error_type = type(error).__name__
 
 
 def _orphans(anvil: Anvil, celery: Any) -> set[tuple[str, object]]:

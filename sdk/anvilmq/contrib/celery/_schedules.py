@@ -131,38 +131,56 @@ def stored_by_workers(anvil: Anvil, celery: Any) -> dict[str, tuple[str, object]
 
 
 def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str], list[str]]:
-    """Store beat's entries and retire the app's other schedulers. Return the entries that will run, and the others."""
-    entries, stored, kept = _entries(celery), [], []
+    """Store beat's entries as schedulers, and retire the app's other schedulers.
+
+    `may_delete` is false for a beat that is embedded in a worker, whose schedule may be outdated.
+
+    Returns:
+        The names of the entries that were stored, and of those that beat must keep running itself.
+    """
+    entries = _entries(celery)
+    stored = []
+    kept_in_beat = []
     for name, entry in entries.items():
-        if encoded := _encode_call(celery, entry):
-            # A beat that is embedded in a worker goes with it, so other workers may restore their
-            # own versions.
-            _store(
-                anvil,
-                celery,
-                name,
-                entry,
-                {CALL: encoded} | ({} if may_delete else {_IN_WORKERS: True}),
-            )
+        encoded_call = _encode_call(celery, entry)  # None if the call cannot be stored as JSON.
+        if encoded_call:
+            payload: dict[str, Any] = {CALL: encoded_call}
+            if not may_delete:
+                # An embedded beat stops with its worker, so let other workers restore their own
+                # versions of the entry.
+                payload[_IN_WORKERS] = True
+            _store(anvil, celery, name, entry, payload)
+            stored.append(entry.name)
         elif runs_in_workers(anvil, celery, entry.name):
+            # The workers have this entry in their own settings, so its name is enough.
             _store(anvil, celery, name, entry, {_IN_WORKERS: True})
+            stored.append(entry.name)
         else:
-            kept.append(entry.name)
-            continue
-        stored.append(entry.name)
+            kept_in_beat.append(entry.name)
     try:
-        for scheduler in anvil.schedules_sync(prefix=_prefix(celery)):
-            if scheduler.owner is not None:
-                continue
-            if scheduler.name not in entries or entries[scheduler.name].name in kept:
-                # A beat without a schedule says nothing about the workers' entries.
-                is_obsolete = (
-                    may_delete and bool(celery.conf.beat_schedule) and scheduler.name not in entries
-                )
-                _retire(anvil, scheduler.name, is_obsolete)
+        _retire_others(anvil, celery, entries, kept_in_beat, may_delete=may_delete)
     except errors.PermissionDenied as error:
         _log.warning("schedulers_not_pruned: %s. Use `anvilmq schedule rm` for unused ones", error)
-    return stored, kept
+    return stored, kept_in_beat
+
+
+def _retire_others(
+    anvil: Anvil, celery: Any, entries: dict[str, Any], kept_in_beat: list[str], *, may_delete: bool
+) -> None:
+    """Retire the app's schedulers whose entries beat no longer has, or must run itself.
+
+    Retiring deletes a scheduler if it is obsolete, and otherwise removes its stored call. `entries`
+    has beat's entries by scheduler name, and `kept_in_beat` names those that beat runs itself.
+    """
+    for scheduler in anvil.schedules_sync(prefix=_prefix(celery)):
+        if scheduler.owner is not None:
+            continue  # A Kubernetes resource manages it.
+        if scheduler.name not in entries:
+            # If beat has no schedule at all, the workers may still have this entry.
+            is_obsolete = may_delete and bool(celery.conf.beat_schedule)
+            _retire(anvil, scheduler.name, is_obsolete)
+        elif entries[scheduler.name].name in kept_in_beat:
+            _retire(anvil, scheduler.name, is_obsolete=False)
 
 
 def runs_in_workers(anvil: Anvil, celery: Any, name: str) -> bool:
@@ -323,21 +341,26 @@ def _count_from_due_time(amqp: Any) -> None:
 
 
 async def must_wait_for_later_ticks(anvil: Anvil, celery: Any, job: Job, payload: Any) -> bool:
-    """Return whether a tick's task must run only after the calls for the ticks that are queued behind it.
+    """Return whether a scheduled task must be requeued behind the jobs of its later ticks.
 
-    Beat would have made those calls already. That matters to an overridden `apply_async`, which may
-    refuse a call while an earlier one is queued, as celery-once does. Skipping the ticks instead
-    would be wrong for every other override.
+    A tick is a scheduled fire time, and its job calls the task's `apply_async`. The result is true
+    if a later tick has already fired and the task overrides `apply_async`. Such an override may
+    refuse a call while an earlier one is queued, as celery-once does. With beat, the later calls
+    would have found this one still queued, so they must here too.
     """
-    classes = type(celery.tasks.get(job.name)).__mro__
+    task_classes = type(celery.tasks.get(job.name)).__mro__
     is_tick = job.scheduler and isinstance(payload, dict) and ENTRY in payload
-    if is_tick and any("apply_async" in vars(base) for base in classes if base is not Task):
-        with contextlib.suppress(errors.AnvilError):
-            response = await anvil.client.call(
-                wire.GetSchedulerResponse, wire.GetSchedulerRequest(name=job.scheduler)
-            )
-            return response.scheduler.last_tick_at_ms > job.created_at.timestamp() * 1_000
-    return False
+    if not is_tick:
+        return False
+    is_overridden = any("apply_async" in vars(base) for base in task_classes if base is not Task)
+    if not is_overridden:
+        return False
+    request = wire.GetSchedulerRequest(name=job.scheduler)
+    try:
+        response = await anvil.client.call(wire.GetSchedulerResponse, request)
+    except errors.AnvilError:
+        return False
+    return response.scheduler.last_tick_at_ms > job.created_at.timestamp() * 1_000
 
 
 def _scheduler(celery: Any) -> Any:

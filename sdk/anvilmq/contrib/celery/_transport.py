@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -72,13 +72,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             )
 
     def _route(self, exchange: str, routing_key: str) -> list[str]:
+        """Return the names of the queues that a task with this exchange and routing key goes to."""
         if not exchange:
-            return [routing_key]
-        # The broker stores no bindings, so they come from the app's queues.
+            return [routing_key]  # On the default exchange, the routing key is the queue's name.
+        # The broker stores no bindings. Declare the app's queues that use this exchange, which adds
+        # their bindings to kombu's in-memory table for `_lookup`.
         for queue in list(self.connection.celery.amqp.queues.values()):
             bindings = (queue, *queue.bindings)
-            if exchange in (binding.exchange.name for binding in bindings if binding.exchange):
-                queue(self).declare()
+            exchange_names = (binding.exchange.name for binding in bindings if binding.exchange)
+            if exchange in exchange_names:
+                queue_on_this_channel = queue(self)
+                queue_on_this_channel.declare()
         if self.typeof(exchange).type == "fanout":
             raise NotImplementedError(
                 f"exchange {exchange!r}: broadcasts are not supported. Use one queue per worker."
@@ -132,25 +136,34 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             )
 
     def _listen(self, queue: str, callback: Any, tag: str) -> None:
-        """Consume replies, commands or events."""
-        client, celery, inbox = (
-            self.connection.anvil.client,
-            self.connection.celery,
-            self.connection.inbox,
-        )
+        """Pass the broadcasts for a kombu queue to `callback`, until consumer `tag` is cancelled.
+
+        Depending on its name, the queue receives Celery's events, remote control commands, or the
+        replies to a command that this process has sent. A cursor is a position in a topic.
+        """
+        client = self.connection.anvil.client
+        celery = self.connection.celery
+        inbox = self.connection.inbox
         is_event = not queue.endswith(_MAILBOX)
         is_command = not is_event and queue not in _replies
-        served = (_broadcasts.SERVED or {celery.conf.task_default_queue}) if is_command else ()
+        # A worker receives commands only from senders with access to the task queues it serves.
+        served_queues: Collection[str] = ()
+        if is_command:
+            served_queues = _broadcasts.SERVED or {celery.conf.task_default_queue}
 
         def receive(data: str | bytes, scopes: Sequence[str] = ()) -> None:
+            """Decode a broadcast and pass it to `callback`, unless it must be ignored.
+
+            `scopes` are the sender's permissions, which the broker has verified.
+            """
             if tag not in self._cancellers:
-                return
+                return  # The consumer has been cancelled.
             try:
                 message = self.Message(json.loads(data), channel=self)
                 if is_event:
                     routing_key = message.delivery_info["routing_key"]
                     if queue not in self._lookup(topic, routing_key):
-                        return
+                        return  # The queue is not bound to this type of event.
                 if is_command and not _control.is_authorized(celery, message, scopes):
                     raise PermissionError("the sender's scopes do not allow this command")
             except Exception as error:  # noqa: BLE001 - a malformed message must not stop the worker
@@ -159,18 +172,20 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             callback(message)
 
         if queue in _replies:
-            topic, cursor, known = _replies.pop(queue)
-            for reply in known:
+            # The sender has already built the replies of the workers that it could not reach.
+            topic, cursor, built_replies = _replies.pop(queue)
+            for reply in built_replies:
                 inbox.post(functools.partial(receive, reply))
-            if not cursor:  # The command was not broadcast.
+            if not cursor:  # The command was not broadcast, so no other replies will arrive.
                 self._cancellers[tag] = lambda: None
                 return
         else:
-            topic = (
-                celery.conf.event_exchange if is_event else celery.conf.control_exchange + _MAILBOX
-            )
-            cursor = _broadcasts.current_cursor(client, topic, served)
-        listening = client.run(_broadcasts.listen, topic, served, cursor, inbox, receive)
+            if is_event:
+                topic = celery.conf.event_exchange
+            else:
+                topic = celery.conf.control_exchange + _MAILBOX
+            cursor = _broadcasts.current_cursor(client, topic, served_queues)
+        listening = client.run(_broadcasts.listen, topic, served_queues, cursor, inbox, receive)
         self._cancellers[tag] = listening.future.cancel
 
     def basic_cancel(self, consumer_tag: str) -> None:
