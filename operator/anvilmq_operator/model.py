@@ -391,36 +391,45 @@ def effective(
     `image` is the fallback broker image. The NetworkPolicy uses `operator_namespace` to allow the
     operator's connections.
     """
-    pod = msgspec.structs.replace(
-        defaults.pod_template,
-        **{
-            name: value
-            for name in PodTemplate.__struct_fields__
-            if (value := getattr(spec.pod_template, name)) is not None
-        },
-    )
+    pod = _pod_with_defaults(spec.pod_template, defaults.pod_template)
+    broker_image = spec.image or default_image(defaults, image)
+    pull_policy = spec.image_pull_policy or defaults.image_pull_policy
+    if _is_unsafe_to_pull(broker_image):
+        pull_policy = "Never"
+    # An empty map of resources counts as set.
+    resources = spec.resources
+    if resources is None:
+        resources = defaults.resources
+    if resources is None:
+        resources = DEFAULT_RESOURCES
     storage = spec.storage
-    fallback = defaults.storage
-    image = spec.image or default_image(defaults, image)
-    # The chart's default image is not published, so anyone could upload one under its name. It must
-    # therefore already be on the node, unless a digest ("@sha256:...") fixes its contents.
-    is_local = image.partition(":")[0] == "anvilmq/broker" and "@" not in image
     return EffectiveBroker(
         spec=spec,
-        image=image,
-        image_pull_policy="Never"
-        if is_local
-        else spec.image_pull_policy or defaults.image_pull_policy,
+        image=broker_image,
+        image_pull_policy=pull_policy,
         image_pull_secrets=(spec.image_pull_secrets or defaults.image_pull_secrets or []),
-        size=storage.size or fallback.size or DEFAULT_SIZE,
-        storage_class_name=storage.storage_class_name or fallback.storage_class_name,
-        access_mode=storage.access_mode or fallback.access_mode or DEFAULT_ACCESS_MODE,
-        resources=next(
-            item
-            for item in (spec.resources, defaults.resources, DEFAULT_RESOURCES)
-            if item is not None
-        ),
+        size=storage.size or defaults.storage.size or DEFAULT_SIZE,
+        storage_class_name=storage.storage_class_name or defaults.storage.storage_class_name,
+        access_mode=storage.access_mode or defaults.storage.access_mode or DEFAULT_ACCESS_MODE,
+        resources=resources,
         pod=pod,
         grace_s=pod.termination_grace_period_seconds or DEFAULT_GRACE_S,
         operator_namespace=operator_namespace,
     )
+
+
+def _pod_with_defaults(pod: PodTemplate, defaults: PodTemplate) -> PodTemplate:
+    """Return a copy of `pod` in which each field that is None has its value from `defaults`."""
+    fields = {name: getattr(pod, name) for name in PodTemplate.__struct_fields__}
+    overrides = {name: value for name, value in fields.items() if value is not None}
+    return msgspec.structs.replace(defaults, **overrides)
+
+
+def _is_unsafe_to_pull(image: str) -> bool:
+    """Return whether this is the chart's default image, without a digest that fixes its contents.
+
+    That image is not published, so anyone could upload another one under its name.
+    """
+    name, _, _ = image.partition(":")
+    has_digest = "@" in image
+    return name == "anvilmq/broker" and not has_digest

@@ -191,13 +191,11 @@ class PoolController:
                 ctx.needs_broker(namespace)
             state.reading = Verdict(reason, message)
             return
-        if (
-            state.spec.replicas.is_fixed
-            and state.spec.handlers
-            and state.pool.is_managed(state.spec.handlers)
-        ):
-            # This is the operator's own pool, which runs the handlers of schedulers and templates.
-            # Its size is fixed, so its demand is not worth one call for each of their queues.
+        handlers = state.spec.handlers
+        is_operators_own_pool = bool(handlers) and state.pool.is_managed(handlers)
+        if state.spec.replicas.is_fixed and is_operators_own_pool:
+            # This pool serves the queues of all schedulers and templates that have handlers. Its
+            # demand would cost one call per queue, and could not change its size.
             state.reading = None
             return
 
@@ -220,7 +218,8 @@ class PoolController:
             )
         else:
             active = sum(queue.active for queue in queues)
-            state.reading = Demand(active + sum(queue.runnable for queue in queues), active)
+            runnable = sum(queue.runnable for queue in queues)
+            state.reading = Demand(active + runnable, active)
 
     async def _apply(
         self, resource: model.Resource, state: _State, deployment: Manifest | None

@@ -52,17 +52,7 @@ class Reconciler:
     def _handle_event(self, kind: str, type: str | None, resource: model.Resource) -> None:
         """Update the cache from a watch event, and queue the resources that need reconciling."""
         if kind in model.WORKLOADS:
-            # A StatefulSet or Deployment has changed, so queue the Broker or WorkerPool that owns
-            # it.
-            belongs_to_broker = resource.key.name in (NAME, DASHBOARD)
-            if belongs_to_broker:
-                self._ctx.queue.add(broker_key(resource.key.namespace))
-            elif POOL_LABEL in resource.labels and model.WORKER_POOL in self._ctx.settings.kinds:
-                self._ctx.queue.add(
-                    model.Key(
-                        model.WORKER_POOL, resource.key.namespace, resource.labels[POOL_LABEL]
-                    )
-                )
+            self._queue_workload_owner(resource)
         elif type == DELETED:
             self._deleted(resource)
         else:
@@ -72,6 +62,16 @@ class Reconciler:
             self._ctx.remember(resource)
             if kind == model.FLOW_RUN:
                 self._ctx.run_line.note_event(resource.key, type)
+
+    def _queue_workload_owner(self, workload: model.Resource) -> None:
+        """Queue the Broker or WorkerPool that owns a StatefulSet or Deployment, if any does."""
+        namespace = workload.key.namespace
+        belongs_to_broker = workload.key.name in (NAME, DASHBOARD)
+        if belongs_to_broker:
+            self._ctx.queue.add(broker_key(namespace))
+        elif POOL_LABEL in workload.labels and model.WORKER_POOL in self._ctx.settings.kinds:
+            pool_name = workload.labels[POOL_LABEL]
+            self._ctx.queue.add(model.Key(model.WORKER_POOL, namespace, pool_name))
 
     async def load_brokers(self) -> None:
         """Cache all Brokers before the watches start. Raises KubeError."""
@@ -99,7 +99,9 @@ class Reconciler:
     def _deleted(self, resource: model.Resource) -> None:
         """Drop a deleted resource from the caches, and queue the clean-up that its kind needs."""
         ctx, key = self._ctx, resource.key
-        ctx.notices.observe(resource)  # A run can fail and be deleted between two events.
+        # A run can fail and be deleted between two watch events, so check its final state for a
+        # failure that needs a notice (an alert).
+        ctx.notices.observe(resource)
         ctx.notices.forget(key, resource.uid)
         if key.kind == model.BROKER:
             # The Broker may already have been recreated. Reconciliation reads the live state to
@@ -109,6 +111,7 @@ class Reconciler:
             return
         ctx.registry.forget(key, resource.uid)
         if key.kind in model.DEFINITIONS or self._may_have_left_flow_running(resource):
+            # Queue the clean-up of the definition or flow that remains in the broker.
             removal = model.Key(context.REMOVAL, key.namespace, resource.uid)
             ctx.registry.removals[removal] = Removal(resource)
             ctx.queue.add(removal)

@@ -176,19 +176,23 @@ class Registry:
             self.outlines[key.namespace].pop(key.name, None)
 
     def may_be_outdated(self, key: model.Key) -> bool:
-        """Return whether an applied definition must be sent again, although its spec is unchanged.
+        """Return whether the broker's copy of a definition may be outdated despite an equal spec.
 
-        There are two cases: an older AnvilMQ version may have ignored its `$(...)` references, or
-        a template that it uses may have changed. `self.sent` limits this to once after each start
-        of the operator or broker, and once after each change of the template.
+        An older AnvilMQ version may have ignored the definition's `$(...)` references, or a
+        template that it uses may have changed. The caller then has it sent again.
         """
         entry = self.entries[key]
         if entry.template:
             template = self.templates.get((key.namespace, entry.template))
             if template is None or not template.hash:
-                return False  # Wait until the scheduler's template has been applied.
-        needs_recheck = entry.has_references or entry.uses_templates
-        return needs_recheck and entry.synced and not entry.paused and key not in self.sent
+                return False  # Wait until the broker has accepted the scheduler's template.
+        if not entry.synced or entry.paused:
+            return False  # Only an applied definition that is not paused is sent again.
+        if key in self.sent:
+            # It has been sent since the operator or broker last started, and since its template
+            # last changed.
+            return False
+        return entry.has_references or entry.uses_templates
 
     def dry_run(self, key: model.Key) -> DryRun:
         """Return the result of the last dry run of a resource's pods, or an empty result if there has been none."""
@@ -229,28 +233,36 @@ class Registry:
         """
         if key.kind != model.JOB_SCHEDULER or (entry := self.entries.get(key)) is None:
             return stored
-        # The handlers belong to the scheduler's template if it has one, and otherwise to the
-        # scheduler itself.
-        owner = (
-            model.Key(model.FLOW_TEMPLATE, key.namespace, entry.template) if entry.template else key
-        )
-        owner_entry = self.entries.get(owner, entry)
-        # Why Kubernetes refused a dry run of the handlers' pods, if it did.
-        denial = self.dry_run(owner).denial
-        # The operator's own pool runs the handlers.
-        pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
-        hazard = None
-        if denial:
-            hazard = verdicts.Verdict(Reason.POD_REFUSED, denial)
-        elif pool and pool.reason == Reason.WORKER_FAILED and owner_entry.has_handlers:
-            hazard = blockers.no_runner(pool.message)
-        elif stored.next_tick_ms and key.name in self.active_cronjobs.get(key.namespace, ()):
-            # The scheduler has a next run, and a CronJob with the same name is not suspended.
-            message = (
-                f"CronJob {key.name} is active too, so the work may run twice; suspend or delete it"
-            )
-            hazard = verdicts.Verdict(Reason.CRON_JOB_ACTIVE, message)
+        hazard = self._handler_hazard(key, entry)
+        if hazard is None and stored.next_tick_ms:
+            hazard = self._cronjob_hazard(key)
         return msgspec.structs.replace(stored, hazard=hazard)
+
+    def _handler_hazard(self, key: model.Key, scheduler: Entry) -> verdicts.Verdict | None:
+        """Return why a scheduler's pod or HTTP handlers cannot run, or None if nothing is known."""
+        # A scheduler that runs a FlowTemplate uses that template's handlers.
+        owner_key = key
+        if scheduler.template:
+            owner_key = model.Key(model.FLOW_TEMPLATE, key.namespace, scheduler.template)
+        denial = self.dry_run(owner_key).denial
+        if denial:
+            # Kubernetes refused a dry run of the handlers' pods.
+            return verdicts.Verdict(Reason.POD_REFUSED, denial)
+        # The handlers run in the operator's own WorkerPool.
+        pool = self.entries.get(model.Key(model.WORKER_POOL, key.namespace, MANAGED_POOL))
+        if pool is None or pool.reason != Reason.WORKER_FAILED:
+            return None
+        owner = self.entries.get(owner_key, scheduler)
+        return blockers.no_runner(pool.message) if owner.has_handlers else None
+
+    def _cronjob_hazard(self, key: model.Key) -> verdicts.Verdict | None:
+        """Return a warning if a CronJob that is not suspended has the same name as a scheduler."""
+        if key.name not in self.active_cronjobs.get(key.namespace, ()):
+            return None
+        message = (
+            f"CronJob {key.name} is active too, so the work may run twice; suspend or delete it"
+        )
+        return verdicts.Verdict(Reason.CRON_JOB_ACTIVE, message)
 
     def namespaces(self) -> set[str]:
         """Return the namespaces that contain AnvilMQ resources."""
@@ -341,19 +353,23 @@ class Registry:
         return next((name for name in nested_names if self.is_being_applied(namespace, name)), "")
 
     def is_being_applied(self, namespace: str, template: str) -> bool:
-        """Return whether a template only needs the broker to accept or reject its spec."""
-        own, *nested = (
-            self.templates.get((namespace, name))
-            for name in self.inner_templates(namespace, template)
-        )
+        """Return whether the broker will soon accept or reject a template, with no user action."""
+        own = self.templates.get((namespace, template))
+        _, *nested_names = self.inner_templates(namespace, template)
         if own is None:
             return False
-        if own.awaits_nested:
-            # The broker lacked a template that this one nests. This one is sent again once all of
-            # those are applied, so each must either be applied already (it has a `hash`), or be
-            # awaiting the broker's decision.
-            return all(one is not None and (one.hash or one.is_undecided) for one in nested)
-        return own.is_undecided
+        if not own.awaits_nested:
+            return own.is_undecided
+        # The broker refused this template because it lacked a nested one. The operator sends it
+        # again by itself, provided that every nested template gets applied.
+        for name in nested_names:
+            nested = self.templates.get((namespace, name))
+            if nested is None:
+                return False
+            is_applied = bool(nested.hash)
+            if not is_applied and not nested.is_undecided:
+                return False
+        return True
 
     def lacks_inner_template(self, key: model.Key) -> bool:
         """Return whether this is a FlowTemplate that nests, at any depth, a template that does not exist."""
@@ -385,18 +401,18 @@ class Registry:
 def entry_of(resource: model.Resource) -> Entry:
     """Build the cache entry for a resource."""
     if resource.key.kind == model.FLOW_RUN:
-        main = Condition.SUCCEEDED
+        main_condition = Condition.SUCCEEDED
         template_ref = resource.spec.get("templateRef") or {}
     else:
-        main = Condition.READY
+        main_condition = Condition.READY
         flow = resource.spec.get("flow") or {}  # Only a JobScheduler can have this field.
         template_ref = flow.get("templateRef") or {}
+    # A definition is a JobScheduler, FlowTemplate or Queue, of which the broker keeps a copy.
     is_definition = resource.key.kind in model.DEFINITIONS
-    synced = (
-        definition.is_applied(resource)
-        if is_definition
-        else conditions.is_true(resource.status, Condition.READY)
-    )
+    if is_definition:
+        synced = definition.is_applied(resource)
+    else:
+        synced = conditions.is_true(resource.status, Condition.READY)
     overdue_at_ms = 0  # This means never.
     if not resource.spec.get("suspend"):
         overdue_at_ms = conditions.parse_ms(resource.status.get("overdueTime")) or 0
@@ -406,7 +422,7 @@ def entry_of(resource: model.Resource) -> Entry:
         generation=resource.generation,
         hash=spec_hash(resource.key.name, resource.spec) if is_definition else "",
         synced=synced,
-        reason=conditions.reason_of(resource.status, main),
+        reason=conditions.reason_of(resource.status, main_condition),
         deleting=resource.deleting,
         paused=resource.is_paused,
         retains=resource.retains,
@@ -416,7 +432,7 @@ def entry_of(resource: model.Resource) -> Entry:
         last_run=dict(resource.status.get("lastRun", {})) or None,
         flow_id=run.flow_id(resource),
         progress=str(resource.status.get("progress", "")),
-        message=conditions.find(resource.status, main).get("message", ""),
+        message=conditions.find(resource.status, main_condition).get("message", ""),
         submitted_ms=conditions.parse_ms(resource.status.get("submitTime")) or 0,
         is_open=resource.key.kind == model.FLOW_RUN and not run.is_finished(resource),
         version=template_ref.get("version", ""),
@@ -445,21 +461,26 @@ def needs_work(
 ) -> bool:
     """Return whether a resync should reconcile this resource, given the broker's copy.
 
-    `rejected` is true if the broker has permanently rejected this generation. `undeclared` lists
-    the status fields that the CRD lacks.
+    Args:
+        stored: The broker's copy, or None if it has none.
+        rejected: Whether the broker has permanently rejected this generation.
+        undeclared: The status fields that the CRD lacks, which therefore cannot be outdated.
     """
     if entry.deleting or entry.paused:
         return False
     if stored is not None and _has_new_runs(entry, stored, undeclared):
         return True
-    if not entry.synced:
-        return not (
-            rejected
-            or (entry.is_stalled and stored is not None and _has_same_problem(entry, stored))
-        )
-    if has_drifted(entry, stored) or stored is None:
-        return True
-    return bool(stored.problem_reason)
+    if entry.synced:
+        # The spec was applied, so act only if the copy is missing, differs or has a problem.
+        if stored is None or has_drifted(entry, stored):
+            return True
+        return bool(stored.problem_reason)
+    # The spec is not applied. Try again, unless that would only repeat a known failure.
+    if rejected:
+        return False
+    if entry.is_stalled and stored is not None:
+        return not _has_same_problem(entry, stored)
+    return True
 
 
 def has_new_health(entry: Entry, stored: Stored) -> bool:

@@ -127,34 +127,51 @@ class RemovedHandlers:
                 # The step runs a nested template, and has no children until it starts. It cannot
                 # start if that template is the deleted one, or nests it.
                 return is_deleted and node.step.template in affected_templates and not node.children
-            return (
-                node.step.kind in _KINDS_THAT_RUN_JOBS
-                and node.step.queue == queue
-                and job_name in ("", prefix + node.job.node_key)
-            )
+            if node.step.kind not in _KINDS_THAT_RUN_JOBS or node.step.queue != queue:
+                return False
+            are_all_handlers_removed = not job_name
+            return are_all_handlers_removed or job_name == prefix + node.job.node_key
 
         # Search the flows first. A loop or a nested template adds no jobs to the handler's queue
         # until it starts, so listing that queue would miss it.
         async for root in self._unfinished_flows(namespace, affected_templates):
-            unrunnable = [
-                (node, is_cleanup)
-                for node, is_cleanup in _unfinished_nodes(root)
-                if needs_handler(node)
-            ]
-            if is_deleted:
-                # Also cancel the sibling steps that would keep the run's concurrency slot. Do so
-                # first: they are found through the unrunnable steps, so a retry after a crash
-                # could not find them once those are cancelled.
-                for node in await self._find_steps_keeping_slots(namespace, root, needs_handler):
-                    await self._cancel_step(namespace, node.job.job_id, reason)
-            # Go backwards. Clean-up steps are listed last, and cancelling the other steps first
-            # would start them.
-            for node, _ in reversed(unrunnable):
-                await self._cancel_step(namespace, node.job.job_id, reason)
-            if names := [node.job.node_key for node, is_cleanup in unrunnable if is_cleanup]:
-                await self._warn_of_lost_cleanup(namespace, owner, root.job.job_id, names)
-
+            await self._cancel_unrunnable_steps(
+                namespace, owner, root, needs_handler, is_template_deleted=is_deleted
+            )
         await self._cancel_remaining_jobs(namespace, queue, job_name, prefix, reason)
+
+    async def _cancel_unrunnable_steps(
+        self,
+        namespace: str,
+        owner: Mapping[str, str],
+        root: flow_service_pb2.FlowTree,
+        is_unrunnable: Callable[[flow_service_pb2.FlowTree], bool],
+        *,
+        is_template_deleted: bool,
+    ) -> None:
+        """Cancel one flow's unrunnable steps, and warn if any of them is a clean-up step.
+
+        `owner` is the template whose handler was removed.
+        """
+        reason = _reason(owner)
+        unrunnable = [
+            (node, is_cleanup)
+            for node, is_cleanup in _unfinished_nodes(root)
+            if is_unrunnable(node)
+        ]
+        if is_template_deleted:
+            # Also cancel the sibling steps that would keep the run's concurrency slot. Do so
+            # first: they are found through the unrunnable steps, so a retry after a crash could
+            # not find them once those are cancelled.
+            for node in await self._find_steps_keeping_slots(namespace, root, is_unrunnable):
+                await self._cancel_step(namespace, node.job.job_id, reason)
+        # Go backwards. Clean-up steps are listed last, and cancelling the other steps first would
+        # start them.
+        for node, _ in reversed(unrunnable):
+            await self._cancel_step(namespace, node.job.job_id, reason)
+        cleanup_names = [node.job.node_key for node, is_cleanup in unrunnable if is_cleanup]
+        if cleanup_names:
+            await self._warn_of_lost_cleanup(namespace, owner, root.job.job_id, cleanup_names)
 
     async def _cancel_remaining_jobs(
         self, namespace: str, queue: str, job_name: str, prefix: str, reason: str
@@ -198,22 +215,26 @@ class RemovedHandlers:
         self,
         namespace: str,
         root: flow_service_pb2.FlowTree,
-        is_lost: Callable[[flow_service_pb2.FlowTree], bool],
+        is_unrunnable: Callable[[flow_service_pb2.FlowTree], bool],
     ) -> list[flow_service_pb2.FlowTree]:
         """Return the steps to cancel so that runs which cannot succeed free their slots.
 
-        A step is *lost* if its handler is gone, which `is_lost` tests. Its siblings, such as a
-        pending approval, could keep the run and its concurrency slot forever. If the run has a
-        concurrency limit, this returns its unfinished siblings, last first, except clean-up steps.
+        A run with an unrunnable step cannot succeed. Its other steps, such as a pending approval,
+        could still keep its concurrency slot forever. They are returned last first, without the
+        clean-up steps. The runs of nested templates are checked too.
         """
         to_cancel: list[flow_service_pb2.FlowTree] = []
-        for graph in (root, *(node for node, _ in _unfinished_nodes(root))):
-            steps = [step for step in graph.children if not step.job.finished_at_ms]
-            siblings = [step for step in steps if not is_lost(step) and not step.step.cleanup]
-            # The job of any lost step shows whether its run has a concurrency limit. A step that
-            # runs a nested template is skipped, because this loop visits it as its own `graph`.
-            lost = next((step for step in steps if is_lost(step) and not step.step.template), None)
-            if siblings and lost is not None and await self._needs_slot(namespace, lost.job.job_id):
+        descendants = [node for node, _ in _unfinished_nodes(root)]
+        for parent in (root, *descendants):
+            steps = [step for step in parent.children if not step.job.finished_at_ms]
+            siblings = [step for step in steps if not is_unrunnable(step) and not step.step.cleanup]
+            # A step that runs a nested template is left out, because this loop visits it as a
+            # `parent`.
+            unrunnable = [step for step in steps if is_unrunnable(step) and not step.step.template]
+            if not siblings or not unrunnable:
+                continue
+            # Any one of these jobs shows whether their run has a concurrency limit.
+            if await self._needs_slot(namespace, unrunnable[0].job.job_id):
                 to_cancel += reversed(siblings)
         return to_cancel
 

@@ -143,38 +143,39 @@ class Resync:
         can_inspect = True
         pooled = ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
-            # If a Queue is recreated with another queueName, the broker has two entries for it.
-            # Sort the current one last and take it out of `listed`, which leaves the older one to
-            # be cleaned up below.
-            owned = listed.get(key, [])
-            owned.sort(key=lambda definition: definition.owner.uid == entry.uid)
-            stored = stored_of(owned.pop(), pooled) if owned else None
+            definition = _pop_current_definition(listed.get(key, []), entry.uid)
+            stored = None if definition is None else stored_of(definition, pooled)
             if stored is not None and can_inspect:
                 try:
                     stored = await self._with_blocker(key, stored, pooled)
                 except errors.AnvilError as error:
                     ctx.log.info("broker_silent", namespace=namespace, error=str(error))
                     can_inspect = False
-            latest = ctx.registry.entries.get(key)
-            if latest is not entry:
-                # A watch event replaced the entry during the calls above, so `stored` may be stale.
-                # Skip the comparison, but still retry a resource that is waiting to be applied.
-                if latest is not None and _is_waiting(latest):
-                    ctx.queue.add(latest.key)
-                continue
-            if ctx.registry.may_be_outdated(key):
-                ctx.queue.add(key)
-            if needs_work(
-                entry,
-                stored,
-                rejected=ctx.registry.is_rejected(entry),
-                undeclared=ctx.statuses.undeclared(key.kind),
-            ):
-                self._queue_with_stored(entry, stored)
+            self._queue_if_outdated(entry, stored)
         # No cached resource has claimed the definitions that remain in `listed`.
         for key, orphans in listed.items():
             for orphan in orphans:
                 await self._sweep(namespace, key, orphan)
+
+    def _queue_if_outdated(self, entry: Entry, stored: Stored | None) -> None:
+        """Queue a resource if its status or the broker's copy of it, `stored`, needs an update.
+
+        `entry` is the resource's cache entry from before `stored` was fetched.
+        """
+        ctx = self._ctx
+        latest = ctx.registry.entries.get(entry.key)
+        if latest is not entry:
+            # The resource changed during the fetch, so `stored` may be stale. Skip the comparison,
+            # but still retry a resource that is waiting to be applied.
+            if latest is not None and _is_waiting(latest):
+                ctx.queue.add(latest.key)
+            return
+        if ctx.registry.may_be_outdated(entry.key):
+            ctx.queue.add(entry.key)
+        is_rejected = ctx.registry.is_rejected(entry)
+        undeclared_fields = ctx.statuses.undeclared(entry.key.kind)
+        if needs_work(entry, stored, rejected=is_rejected, undeclared=undeclared_fields):
+            self._queue_with_stored(entry, stored)
 
     async def check_health(self, namespace: str) -> None:
         """Queue the schedulers whose health has changed. Other changes wait for the next resync."""
@@ -216,18 +217,13 @@ class Resync:
 
         That is either to report the outage, or to report that a run has become overdue.
         """
-        now_ms, broker = self._ctx.clock.wall_ms(), self._ctx.registry.brokers.get(namespace)
+        now_ms = self._ctx.clock.wall_ms()
+        broker = self._ctx.registry.brokers.get(namespace)
+        lost_node = broker.lost_node if broker else ""
         for entry in self._ctx.registry.of(namespace, model.JOB_SCHEDULER):
-            # `outage` is the condition that the scheduler should have, or None. Unless the broker's
-            # node is lost, only a scheduler that has handlers or already shows the outage gets one.
-            should_show = entry.has_handlers or entry.health_reason == Reason.BROKER_NOT_READY
-            outage = run_health.outage(broker.lost_node if broker else "", is_shown=should_show)
-            is_outage_unreported = outage is not None and outage.message != entry.health_message
-            has_deadline = entry.overdue_at_ms > 0
-            is_newly_overdue = (
-                has_deadline and entry.overdue_at_ms <= now_ms and not entry.is_overdue
-            )
-            if entry.synced and (is_outage_unreported or is_newly_overdue):
+            if not entry.synced:
+                continue
+            if _has_unreported_outage(entry, lost_node) or _is_newly_overdue(entry, now_ms):
                 self._ctx.queue.add(entry.key)
 
     async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:
@@ -416,16 +412,10 @@ class Resync:
         telemetry, now = self._ctx.telemetry, self._ctx.clock.monotonic_ms()
         for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)
-        # By kind, and by readiness as "true" or "false".
-        counts: dict[tuple[str, str], int] = defaultdict(int)
-        for entry in self._ctx.registry.entries.values():
-            counts[entry.key.kind, str(entry.synced).lower()] += 1
         telemetry.lost_nodes.clear()
         for namespace, broker in self._ctx.registry.brokers.items():
             if broker.lost_node:
                 telemetry.lost_nodes.labels(namespace, broker.lost_node).set(1)
-            if broker.state is not BrokerState.MISSING:
-                counts[model.BROKER, str(broker.state is BrokerState.READY).lower()] += 1
         self._ctx.upgrades.measure(telemetry)
         telemetry.overdue.clear()
         for entry in self._ctx.registry.entries.values():
@@ -434,8 +424,53 @@ class Resync:
                     entry.overdue_at_ms / 1_000
                 )
         telemetry.objects.clear()
-        for (kind, ready), count in counts.items():
-            telemetry.objects.labels(kind, ready).set(count)
+        for (kind, is_ready), count in self._count_resources().items():
+            telemetry.objects.labels(kind, "true" if is_ready else "false").set(count)
+
+    def _count_resources(self) -> dict[tuple[str, bool], int]:
+        """Count the cached resources, including Brokers, by kind and by whether they are ready."""
+        counts: dict[tuple[str, bool], int] = defaultdict(int)
+        for entry in self._ctx.registry.entries.values():
+            counts[entry.key.kind, entry.synced] += 1
+        for broker in self._ctx.registry.brokers.values():
+            if broker.state is not BrokerState.MISSING:
+                is_ready = broker.state is BrokerState.READY
+                counts[model.BROKER, is_ready] += 1
+        return counts
+
+
+def _pop_current_definition(
+    definitions: list[system_service_pb2.Definition], owner_uid: str
+) -> system_service_pb2.Definition | None:
+    """Remove and return one of the broker's copies of a resource, preferably one with its UID.
+
+    There are two copies if a Queue was recreated with another queueName. The older one then stays
+    in the list, for the caller to clean up.
+    """
+    if not definitions:
+        return None
+    definitions.sort(key=lambda definition: definition.owner.uid == owner_uid)  # Matches go last.
+    return definitions.pop()
+
+
+def _has_unreported_outage(scheduler: Entry, lost_node: str) -> bool:
+    """Return whether a scheduler's status should report its broker's outage, but does not yet.
+
+    If the broker's node is lost, `lost_node` names it and every scheduler reports the outage.
+    Otherwise, only one that has handlers or already reports an outage does.
+    """
+    already_reports_outage = scheduler.health_reason == Reason.BROKER_NOT_READY
+    should_report = scheduler.has_handlers or already_reports_outage
+    condition = run_health.outage(lost_node, is_shown=should_report)
+    return condition is not None and condition.message != scheduler.health_message
+
+
+def _is_newly_overdue(scheduler: Entry, now_ms: int) -> bool:
+    """Return whether a scheduler's deadline for a success has passed unnoticed by its status."""
+    has_deadline = scheduler.overdue_at_ms > 0
+    if not has_deadline or scheduler.is_overdue:
+        return False
+    return scheduler.overdue_at_ms <= now_ms
 
 
 def _is_waiting(entry: Entry) -> bool:

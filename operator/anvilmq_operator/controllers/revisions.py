@@ -39,9 +39,8 @@ async def save(ctx: Context, template: model.Resource) -> None:
 async def adopt(ctx: Context, template: model.Resource, spec_hashes: Collection[str]) -> None:
     """After a cluster restore, move a template's revisions from its old UID to its new one. Raises KubeError.
 
-    A revision is named after its template's UID, and a restore leaves it without an owner. Those
-    with one of the `spec_hashes`, which runs still need, are copied to their new names. All of the
-    old ones are deleted.
+    A restore gives the template a new UID and leaves its revisions without an owner. `spec_hashes`
+    identify the revisions that runs still need.
     """
     key = template.key
     may_have_revisions = spec_hashes or definition.has_handlers(template)
@@ -54,24 +53,32 @@ async def adopt(ctx: Context, template: model.Resource, spec_hashes: Collection[
         item["metadata"] async for item in listed if not item["metadata"].get("ownerReferences")
     ]
     for metadata in ownerless:
-        old_uid = metadata["labels"][_TEMPLATE_UID]
-        live = await ctx.kube.find(REVISION, key.namespace, metadata["name"])
-        if old_uid == template.uid or not live:
-            continue  # It already has the right name, or has just been deleted.
-        # Handlers are named TEMPLATE/STEP, so any one of them shows which template the revision
-        # belongs to.
-        if not live["data"]["handlers"][0]["name"].startswith(f"{key.name}/"):
-            continue
-        for pinned_hash in spec_hashes:
-            if revision_name(old_uid, pinned_hash) == metadata["name"]:
-                await _create(
-                    ctx,
-                    template,
-                    revision_name(template.uid, pinned_hash),
-                    live["revision"],
-                    live["data"],
-                )
-        await ctx.kube.delete(REVISION, key.namespace, metadata["name"], metadata["uid"])
+        await _adopt_revision(ctx, template, metadata, spec_hashes)
+
+
+async def _adopt_revision(
+    ctx: Context, template: model.Resource, metadata: dict[str, Any], needed_hashes: Collection[str]
+) -> None:
+    """Delete an ownerless revision if it is from this template's old UID, copying it if needed.
+
+    A revision's name is derived from its template's UID and its spec's hash. If that hash is in
+    `needed_hashes`, the revision is first copied to the name for the template's new UID.
+    """
+    namespace = template.key.namespace
+    old_name = metadata["name"]
+    old_uid = metadata["labels"][_TEMPLATE_UID]
+    revision = await ctx.kube.find(REVISION, namespace, old_name)
+    if old_uid == template.uid or not revision:
+        return  # It already has the right name, or has just been deleted.
+    # Handlers are named TEMPLATE/STEP, so any one of them shows which template it belongs to.
+    first_handler = revision["data"]["handlers"][0]
+    if not first_handler["name"].startswith(f"{template.key.name}/"):
+        return
+    for needed_hash in needed_hashes:
+        if revision_name(old_uid, needed_hash) == old_name:
+            new_name = revision_name(template.uid, needed_hash)
+            await _create(ctx, template, new_name, revision["revision"], revision["data"])
+    await ctx.kube.delete(REVISION, namespace, old_name, metadata["uid"])
 
 
 async def delete_if_orphaning(ctx: Context, template: model.Resource) -> None:

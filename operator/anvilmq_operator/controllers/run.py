@@ -30,13 +30,10 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
     """Submit, update or expire a FlowRun. If `resource` is None, read it from the API server."""
     # The poller, which asks the broker about flows, leaves its result here and queues the run.
     polled = ctx.registry.flows.pop(key, None)
-    # After polling the broker, fetch the FlowRun again, because the copy from the watch event may
-    # be stale.
-    current = (
-        resource
-        if resource is not None and polled is None
-        else await observe.resource(ctx.kube, key)
-    )
+    current = resource
+    if current is None or polled is not None:
+        # After a poll, the copy from the watch event may be stale.
+        current = await observe.resource(ctx.kube, key)
     if current is None:
         ctx.registry.forget(key)
         ctx.run_line.forget(key)
@@ -48,23 +45,31 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         await _write(ctx, current, _status_from_poll(polled, current, ctx.clock.wall_ms()))
         return
     step = await _prepare_step(ctx, key, current)
+    await _carry_out(ctx, key, current, step)
+
+
+async def _carry_out(
+    ctx: Context, key: model.Key, resource: model.Resource, step: plan.Step
+) -> None:
+    """Write the status that `step` asks for, then submit the FlowRun or record and expire it."""
     if step.status is not None:
         try:
-            written = await _write(ctx, current, step.status)
+            is_written = await _write(ctx, resource, step.status)
         except KubeError as error:
             # If the operator is forbidden to write the status, it cannot submit this run. Tell the
             # line of unsubmitted runs, so that later ones do not wait behind it.
             ctx.run_line.note_rejection(key, is_denied=error.is_denied)
             raise
-        current = msgspec.structs.replace(current, status=step.status)
-        if not written:
+        if not is_written:
             return  # The FlowRun was deleted or replaced.
+        resource = msgspec.structs.replace(resource, status=step.status)
     if step.submit:
-        await _submit(ctx, current)
-    elif (
-        not current.is_paused or step.expires_ms is not None
-    ):  # A finished run's TTL applies even during a pause.
-        await _record_and_expire(ctx, current, step.expires_ms)
+        await _submit(ctx, resource)
+        return
+    # A paused FlowRun is left alone, unless it has finished and has a TTL.
+    if resource.is_paused and step.expires_ms is None:
+        return
+    await _record_and_expire(ctx, resource, step.expires_ms)
 
 
 def _poll_applies(polled: PollResult, resource: model.Resource) -> bool:
@@ -113,24 +118,36 @@ async def finalize(ctx: Context, resource: model.Resource) -> None:
             wait_s = ctx.settings.poll_seconds
             is_error_reported = False
         except (KubeError, errors.AnvilError) as error:
-            action = "follow the flow's clean-up" if flow_id else "cancel the flow"
-            cause = (
-                str(error)
-                if isinstance(error, KubeError)
-                else f"cannot {action} because the broker is not responding"
-            )
             if not is_error_reported:
                 is_error_reported = True
-                await _report_deleting(
-                    ctx, resource, plan.deleting(resource, cause, ctx.clock.wall_ms())
-                )
+                cause = _describe_deletion_error(error, is_flow_cancelled=bool(flow_id))
+                status = plan.deleting(resource, cause, ctx.clock.wall_ms())
+                await _report_deleting(ctx, resource, status)
             wait_s = retry_s
             retry_s = min(retry_s * 2, MAX_WAIT_S)
         if ctx.clock.wall_ms() >= plan.deletion_deadline_ms(resource, ctx.clock.wall_ms()):
             break
         await ctx.clock.sleep(wait_s * random.uniform(0.8, 1.2))
-    if flow_id:
-        message = f"flow {flow_id} was cancelled, but was not seen to finish within the time limit of its clean-up"
+    await _warn_of_deletion_timeout(ctx, resource, flow_id)
+
+
+def _describe_deletion_error(error: Exception, *, is_flow_cancelled: bool) -> str:
+    """Explain, for a FlowRun's status, the Kubernetes or broker error that delays its deletion."""
+    if isinstance(error, KubeError):
+        return str(error)
+    action = "follow the flow's clean-up" if is_flow_cancelled else "cancel the flow"
+    return f"cannot {action} because the broker is not responding"
+
+
+async def _warn_of_deletion_timeout(
+    ctx: Context, resource: model.Resource, cancelled_flow_id: str | None
+) -> None:
+    """Post an Event that says what was left undone when a FlowRun's deletion timed out."""
+    if cancelled_flow_id:
+        message = (
+            f"flow {cancelled_flow_id} was cancelled, "
+            "but was not seen to finish within the time limit of its clean-up"
+        )
         await ctx.events.post(resource, "CleanupUnfinished", message, warning=True)
     else:
         message = "the flow was not cancelled because the broker did not respond for 10 minutes"
@@ -157,30 +174,39 @@ async def _prepare_step(ctx: Context, key: model.Key, resource: model.Resource) 
         # Runs that share a concurrency limit are submitted in order, so first load any waiting
         # ones that the watch has not delivered yet.
         await ctx.run_line.complete(key.namespace)
-    # A finished run gets an empty view. Its template may be gone, and each lookup would then cost
-    # an API request.
-    template = (
-        TemplateView(name)
-        if plan.is_finished(resource)
-        else await ctx.template(key.namespace, name)
-    )
+    if plan.is_finished(resource):
+        # Use an empty view. The template may be gone, and each lookup would then cost an API
+        # request.
+        template = TemplateView(name)
+    else:
+        template = await ctx.template(key.namespace, name)
     step = plan.decide(resource, broker, template, ctx.clock.wall_ms())
-    if step.submit and (earlier := ctx.run_line.find_ahead(key)):
-        step = plan.Step(status=plan.behind(resource, earlier, ctx.clock.wall_ms()))
+    if step.submit and (earlier_run := ctx.run_line.find_ahead(key)):
+        # Wait instead, because that run must be submitted first.
+        step = plan.Step(status=plan.behind(resource, earlier_run, ctx.clock.wall_ms()))
     if step.needs_broker:
         ctx.needs_broker(key.namespace)
     if step.recheck_ms is not None:
         ctx.queue.add(key, (step.recheck_ms - ctx.clock.wall_ms()) / 1_000)
-    # If the run is an Argo CD or Helm hook, such as pre-upgrade, it can be created before the
-    # same release updates its template. Warn once that it may use the old template.
+    await _warn_of_unversioned_hook(ctx, resource, template)
+    return step
+
+
+async def _warn_of_unversioned_hook(
+    ctx: Context, resource: model.Resource, template: TemplateView
+) -> None:
+    """Warn once if a FlowRun is an Argo CD or Helm hook that may run an outdated template.
+
+    A hook such as pre-upgrade can be created before the same release updates its template.
+    """
     is_first_reconciliation = "conditions" not in resource.status
     if is_first_reconciliation and plan.may_run_previous_release(resource, template):
         message = (
-            f"this hook is created before FlowTemplate {template.name} is updated, so it can run the previous release; "
-            "make the template a hook too, and set its spec.version and this run's spec.templateRef.version"
+            f"this hook is created before FlowTemplate {template.name} is updated, "
+            "so it can run the previous release; make the template a hook too, "
+            "and set its spec.version and this run's spec.templateRef.version"
         )
         await ctx.events.post(resource, "UnversionedHook", message, warning=True)
-    return step
 
 
 async def _has_no_flow_or_no_broker(ctx: Context, resource: model.Resource) -> bool:

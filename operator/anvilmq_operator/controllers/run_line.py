@@ -71,12 +71,8 @@ class RunLine:
     def observe(self, resource: model.Resource) -> None:
         """Add a FlowRun to the line or update it there. Remove it if it no longer waits to be submitted."""
         key = resource.key
-        if (
-            run.flow_id(resource)
-            or run.is_finished(resource)
-            or resource.deleting
-            or resource.is_paused
-        ):
+        is_submitted_or_finished = bool(run.flow_id(resource)) or run.is_finished(resource)
+        if is_submitted_or_finished or resource.deleting or resource.is_paused:
             self.forget(key)
             return
         line = self._pending[key.namespace]

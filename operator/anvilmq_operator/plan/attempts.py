@@ -146,28 +146,41 @@ def is_starting(pod: Live) -> bool:
 
 def start_problem(pod: Live) -> str:
     """Return the reason that the pod's status gives for not starting, or an empty string."""
-    for name in (
-        *(item["name"] for item in pod["spec"].get("initContainers", ())),
-        *main_containers(pod),
-    ):
+    if problem := _waiting_container_problem(pod):
+        return problem
+    if problem := _crashed_sidecar_problem(pod):
+        return problem
+    is_scheduled = bool(pod["spec"].get("nodeName"))
+    return "" if is_scheduled else pods.waiting_reason(pod)
+
+
+def _waiting_container_problem(pod: Live) -> str:
+    """Describe the first container that waits for an abnormal reason, or return "" if none does."""
+    init_names = [container["name"] for container in pod["spec"].get("initContainers", ())]
+    for name in (*init_names, *main_containers(pod)):
         waiting = container_state(pod, name).get("waiting") or {}
-        if waiting.get("reason", "PodInitializing") not in ("ContainerCreating", "PodInitializing"):
-            return ": ".join(
-                filter(None, (f"container {name}", waiting["reason"], waiting.get("message")))
-            )
-    # A native sidecar is restarted instead of failing the pod, and is not always in a waiting state
-    # between crashes.
+        if "reason" not in waiting or waiting["reason"] in ("ContainerCreating", "PodInitializing"):
+            continue
+        details = (f"container {name}", waiting["reason"], waiting.get("message"))
+        return ": ".join(detail for detail in details if detail)
+    return ""
+
+
+def _crashed_sidecar_problem(pod: Live) -> str:
+    """Describe the first native sidecar that has exited and not started again, or return "".
+
+    Kubernetes restarts such a sidecar instead of failing the pod, and does not always show it as
+    waiting between crashes.
+    """
     for status in (pod.get("status") or {}).get("initContainerStatuses", ()):
         state = status.get("state") or {}
         last_state = status.get("lastState") or {}
-        ended = state.get("terminated") or last_state.get("terminated")
-        if (
-            ended
-            and not status.get("started")
-            and status["name"] in init_containers(pod, sidecars=True)
-        ):
-            return f"sidecar {status['name']} {pods.describe_exit(ended)}"
-    return "" if pod["spec"].get("nodeName") else pods.waiting_reason(pod)
+        termination = state.get("terminated") or last_state.get("terminated")
+        if not termination or status.get("started"):
+            continue
+        if status["name"] in init_containers(pod, sidecars=True):
+            return f"sidecar {status['name']} {pods.describe_exit(termination)}"
+    return ""
 
 
 def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
@@ -250,22 +263,31 @@ def disruption(job: Live, job_pods: Sequence[Live]) -> str:
         # A failed Job would normally keep its pod, so something else has deleted it.
         is_job_failed = (finished_condition(job) or {}).get("type") == "Failed"
         return "the pod was deleted" if is_job_failed else ""
-    pod = job_pods[-1]
+    return _pod_disruption(job_pods[-1])
+
+
+def _pod_disruption(pod: Live) -> str:
+    """Describe how a pod was evicted or deleted before it finished, or return "" if it was not."""
     metadata = pod["metadata"]
-    marks = (pod.get("status") or {}).get("conditions", ())
-    mark = next(
-        (item for item in marks if item["type"] == "DisruptionTarget" and item["status"] == "True"),
-        None,
-    )
-    # Kubernetes can mark a pod and then decide not to evict it.
-    was_evicted = mark is not None and is_finished(pod)
+    eviction = _disruption_target(pod)
+    # Kubernetes can add the DisruptionTarget condition and then decide not to evict the pod.
+    was_evicted = eviction is not None and is_finished(pod)
     if not pods.is_deleting(pod) and not was_evicted:
         return ""
-    if _finished_before_disruption(pod, mark):
+    if _finished_before_disruption(pod, eviction):
         return ""  # A drain also deletes pods that have already finished.
-    if mark:
-        return f"pod {metadata['name']} was evicted ({mark.get('reason', 'no reason given')})"
+    if eviction:
+        return f"pod {metadata['name']} was evicted ({eviction.get('reason', 'no reason given')})"
     return f"pod {metadata['name']} was deleted"
+
+
+def _disruption_target(pod: Live) -> Live | None:
+    """Return the pod's DisruptionTarget condition if it is true, which announces an eviction."""
+    pod_conditions: Sequence[Live] = (pod.get("status") or {}).get("conditions", ())
+    for condition in pod_conditions:
+        if condition["type"] == "DisruptionTarget" and condition["status"] == "True":
+            return condition
+    return None
 
 
 def _finished_before_disruption(pod: Live, disruption_target: Live | None) -> bool:
@@ -275,20 +297,18 @@ def _finished_before_disruption(pod: Live, disruption_target: Live | None) -> bo
     grace period before `deletionTimestamp`.
     """
     metadata = pod["metadata"]
-    began_ms = (
-        conditions.parse_ms(disruption_target.get("lastTransitionTime"))
-        if disruption_target
-        else None
-    )
-    if (
-        began_ms is None
-        and (deadline_ms := conditions.parse_ms(metadata.get("deletionTimestamp"))) is not None
-    ):
-        began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
-    ends = [
+    began_ms = None
+    if disruption_target:
+        began_ms = conditions.parse_ms(disruption_target.get("lastTransitionTime"))
+    if began_ms is None:
+        deadline_ms = conditions.parse_ms(metadata.get("deletionTimestamp"))
+        if deadline_ms is not None:
+            began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
+    # A container that has not exited has None here.
+    exit_times = [
         container_state(pod, name).get("terminated", {}).get("finishedAt")
         for name in main_containers(pod)
     ]
-    if not began_ms:
+    if not began_ms or not all(exit_times):
         return False
-    return all(end and (conditions.parse_ms(end) or 0) < began_ms for end in ends)
+    return all((conditions.parse_ms(exit_time) or 0) < began_ms for exit_time in exit_times)

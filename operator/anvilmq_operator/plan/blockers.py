@@ -20,18 +20,21 @@ _UNSUCCESSFUL: Final = (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED)
 
 
 def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
-    """Return the IDs of the jobs that may block the flow, with one job for each queue and name."""
-    jobs: dict[tuple[str, str], str] = {}
+    """Return the IDs of the jobs that may block the flow: waiting ones first, then active ones.
+
+    Within each of those groups, only the first job with a given queue and name is included.
+    """
+    waiting: dict[tuple[str, str], str] = {}
     active: dict[tuple[str, str], str] = {}
     for node in proto_values.walk(root):
         job = node.job
         has_failed_child = any(child.job.state in _UNSUCCESSFUL for child in node.children)
-        is_held_by_child = job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child
+        waits_for_failed_child = job.state == types.JOB_STATE_WAITING_CHILDREN and has_failed_child
         if job.state == types.JOB_STATE_ACTIVE:
             active.setdefault((job.queue, job.name), job.job_id)
-        elif job.state in _QUEUED or is_held_by_child:
-            jobs.setdefault((job.queue, job.name), job.job_id)
-    return [*jobs.values(), *active.values()]
+        elif job.state in _QUEUED or waits_for_failed_child:
+            waiting.setdefault((job.queue, job.name), job.job_id)
+    return [*waiting.values(), *active.values()]
 
 
 def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:

@@ -66,16 +66,29 @@ def status(
     observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int
 ) -> dict[str, Any]:
     """Build the status of a reconciled Broker, by updating its previous status."""
+    result = _with_updated_conditions(observed, broker, outcome, now_ms)
+    # Drop the previous values of the optional fields. Those that still apply are set again below.
+    for name in _OPTIONAL_FIELDS:
+        result.pop(name, None)
+    if node := _node_holding_volume(observed, now_ms):
+        result["lostNode"] = node
+    _update_restore_hold(result, outcome)
+    _update_backup(result, broker, outcome)
+    return result | _status_fields(observed, broker, outcome)
+
+
+def _with_updated_conditions(
+    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int
+) -> dict[str, Any]:
+    """Return the Broker's previous status with up-to-date conditions."""
     ready = _ready(observed, broker, outcome, now_ms)
     desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
-    desired.append(
-        conditions.suspended(
-            Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE
-        )
-    )
+    suspension_reason = Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE
+    desired.append(conditions.suspended(suspension_reason))
     desired.append(_reachable(outcome))
     if outcome.up_to_date is not None:
         desired.append(outcome.up_to_date)
+    # Only a broker on PostgreSQL has the DatabaseAvailable condition.
     on_postgres = migration.current_store(observed, broker) is model.Store.POSTGRES
     if on_postgres:
         desired.append(database.condition(observed, outcome.reports))
@@ -84,25 +97,28 @@ def status(
         result["conditions"] = [
             item for item in result["conditions"] if item["type"] != Condition.DATABASE_AVAILABLE
         ]
-    # Drop the previous values of the optional fields. Those that still apply are set again below.
-    for name in _OPTIONAL_FIELDS:
-        result.pop(name, None)
-    if node := _node_holding_volume(observed, now_ms):
-        result["lostNode"] = node
-    # A restore from a backup can put the broker on hold, which pauses its work until a user
-    # releases it.
+    return result
+
+
+def _update_restore_hold(status: dict[str, Any], outcome: Outcome) -> None:
+    """Set or remove `status.restoreHoldTime`. Leave it unchanged if the broker did not respond.
+
+    A restore from a backup can put the broker on hold, so that no jobs start until a user resumes.
+    """
+    has_broker_responded = bool(outcome.version)
     if outcome.restore_held_at_ms:
-        result["restoreHoldTime"] = conditions.rfc3339(outcome.restore_held_at_ms)
-    elif outcome.version:
-        # The broker has responded, and reports no hold. Without a response, the previous value
-        # stays.
-        result.pop("restoreHoldTime", None)
-    previous_backup = result.pop("backup", None)
-    # If the state of backups was not fetched this time, keep the last known one.
-    backup = previous_backup if outcome.storage is None else _backup(outcome.storage)
+        status["restoreHoldTime"] = conditions.rfc3339(outcome.restore_held_at_ms)
+    elif has_broker_responded:
+        status.pop("restoreHoldTime", None)
+
+
+def _update_backup(status: dict[str, Any], broker: EffectiveBroker, outcome: Outcome) -> None:
+    """Set `status.backup` to the last known state of backups, or remove it if they are disabled."""
+    backup = status.pop("backup", None)
+    if outcome.storage is not None:  # This reconciliation has fetched a newer state.
+        backup = _backup(outcome.storage)
     if backup and broker.spec.backup is not None:
-        result["backup"] = backup
-    return result | _status_fields(observed, broker, outcome)
+        status["backup"] = backup
 
 
 def stalled(broker: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:

@@ -68,11 +68,7 @@ def updated(
     earlier = tuple(change for change in changes if change.applied)
     if current in ("", image):
         return earlier  # The Broker is new, or already has the image.
-    if (
-        changes
-        and not changes[0].applied
-        and (changes[0].previous_image, changes[0].image) == (current, image)
-    ):
+    if _starts_with_unapplied_change(changes, current, image):
         # This change is already recorded. Unlike for a new one, an outage is no reason to skip
         # the backup, so keep waiting for it.
         change = changes[0]
@@ -83,6 +79,15 @@ def updated(
     if change.is_pending and cause:
         change = change.without_backup(cause)
     return (change, *_drop_one_if_full(earlier))
+
+
+def _starts_with_unapplied_change(changes: Changes, previous_image: str, image: str) -> bool:
+    """Return whether the newest entry is an unapplied change from `previous_image` to `image`."""
+    if not changes:
+        return False
+    newest = changes[0]
+    has_same_images = newest.previous_image == previous_image and newest.image == image
+    return has_same_images and not newest.applied
 
 
 def _drop_one_if_full(changes: Changes) -> Changes:

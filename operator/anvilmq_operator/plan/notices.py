@@ -199,8 +199,9 @@ def _health(subject: Subject, record: Record, situation: Situation) -> Change | 
     if problems and _is_repeat_due(record, situation):
         return replace(_report(subject, problems[0], record, situation), is_repeat=True)
     if record.reasons and _has_recovered(subject, record, situation):
-        # `updates` is applied after the notice is sent. A run that fails during the send would be
-        # marked as reported in `record.failure`, so restore this value to give it a notice.
+        # These fields are written to the record once the notice is sent. If a run fails in the
+        # meantime, its mark is saved in `failure` as if an earlier notice covered it. Writing the
+        # current mark back undoes that, so the new failure gets its own notice.
         updates = {"reasons": (), "time": "", "failure": record.failure}
         return Change(subject, Topic.HEALTH, RECOVERED, subject.reading.since_ms, updates)
     return None

@@ -61,15 +61,13 @@ def serves(stateful_set: Live | None, pod: Live | None) -> bool:
     """
     if ready_replicas(stateful_set):
         return True
-    counted = ((stateful_set or {}).get("status") or {}).get("observedGeneration")
-    desired = ((stateful_set or {}).get("spec") or {}).get("replicas", 1)
-    return (
-        stateful_set is not None
-        and not counted
-        and bool(desired)
-        and pod is not None
-        and pod_is_ready(pod)
-    )
+    if stateful_set is None or pod is None:
+        return False
+    has_status = bool((stateful_set.get("status") or {}).get("observedGeneration"))
+    desired_replicas = (stateful_set.get("spec") or {}).get("replicas", 1)
+    if has_status or not desired_replicas:
+        return False
+    return pod_is_ready(pod)
 
 
 def is_settled(stateful_set: Live | None) -> bool:

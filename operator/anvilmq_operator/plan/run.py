@@ -58,12 +58,7 @@ class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
 def decide(
     resource: model.Resource, broker: BrokerView, template: TemplateView, now_ms: int
 ) -> Step:
-    """Choose the next action for a FlowRun that is not being deleted.
-
-    `status.submitTime` is written before the run is submitted. If it is set but there is no flow
-    ID, the outcome is unknown, and the submission is repeated. That is safe only for RECEIPT_MS,
-    while the broker can deduplicate it.
-    """
+    """Choose the next action for a FlowRun that is not being deleted."""
     if is_finished(resource):
         return Step(
             status=_add_missing_stalled_condition(resource, now_ms),
@@ -76,27 +71,46 @@ def decide(
         return Step()  # The flow is running, and the poller updates its status.
     if (status := _status_after_cluster_restore(resource, now_ms)) is not None:
         return Step(status=status)
+    return _decide_submission(resource, broker, template, now_ms)
+
+
+def _decide_submission(
+    resource: model.Resource, broker: BrokerView, template: TemplateView, now_ms: int
+) -> Step:
+    """Choose whether a FlowRun without a flow ID is submitted, waits or fails.
+
+    `status.submitTime` is written before the run is submitted. If it is already set, the outcome
+    of that submission is unknown, and it is repeated. That is safe only for RECEIPT_MS, while the
+    broker can deduplicate it.
+    """
     submitted_ms = conditions.parse_ms(resource.status.get("submitTime"))
     if submitted_ms is not None and now_ms - submitted_ms > RECEIPT_MS:
-        message = "submission was not confirmed within 24 hours; check whether the flow ran, then create a new FlowRun"
+        message = (
+            "submission was not confirmed within 24 hours; "
+            "check whether the flow ran, then create a new FlowRun"
+        )
         return Step(status=finished(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
-    obstacle = view.broker_obstacle(broker)
-    if obstacle is None and submitted_ms is None:
-        # Check the template only before the first submission. After that, the flow may already
-        # exist.
-        if (step := _await_version(resource, template, now_ms)) is not None:
-            return step
-        obstacle = view.template_obstacle(template)
-        if obstacle is None and template.applying_nested:
-            # Wait, or the broker would use the nested template's previous spec for this run.
-            message = f"the nested FlowTemplate {template.applying_nested} is being applied"
-            obstacle = Reason.TEMPLATE_NOT_READY, message
-    if obstacle is not None:
-        missing = broker.state is BrokerState.MISSING
-        return Step(status=waiting(resource, Verdict(*obstacle), now_ms), needs_broker=missing)
+    if (obstacle := view.broker_obstacle(broker)) is not None:
+        status = waiting(resource, Verdict(*obstacle), now_ms)
+        return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if submitted_ms is not None:
-        return Step(submit=True)
+        return Step(submit=True)  # The flow may already exist, so the template is not checked.
+    if (step := _await_version(resource, template, now_ms)) is not None:
+        return step
+    if (obstacle := _template_obstacle(template)) is not None:
+        return Step(status=waiting(resource, Verdict(*obstacle), now_ms))
     return Step(status=submitting(resource, template.hash, now_ms), submit=True)
+
+
+def _template_obstacle(template: TemplateView) -> tuple[Reason, str] | None:
+    """Return a reason and a message if a new run must wait for its template or a nested one."""
+    if (obstacle := view.template_obstacle(template)) is not None:
+        return obstacle
+    if template.applying_nested:
+        # Wait, or the broker would use the nested template's previous spec for this run.
+        message = f"the nested FlowTemplate {template.applying_nested} is being applied"
+        return Reason.TEMPLATE_NOT_READY, message
+    return None
 
 
 def _await_version(resource: model.Resource, template: TemplateView, now_ms: int) -> Step | None:
@@ -310,24 +324,30 @@ def polled(
     now_ms: int,
     steps: Statuses | None = None,
 ) -> dict[str, Any]:
-    """Build the status from a poll result. `summary` is None if the flow does not exist in the broker."""
+    """Build a FlowRun's status from the broker's summary of its flow.
+
+    Args:
+        summary: None if the flow does not exist in the broker.
+        blocker: A message that says why an unfinished flow cannot progress, or "".
+        steps: The value for `status.steps`, if any.
+    """
     if summary is None:
         return finished(
             resource, Reason.FLOW_NOT_FOUND, "the flow no longer exists in the broker", now_ms
         )
-    fields = _status_fields(summary) | ({"steps": steps} if steps else {})
-    if (reason := _TERMINAL_REASONS.get(summary.state)) is None:
+    fields = _status_fields(summary)
+    if steps:
+        fields["steps"] = steps
+    reason = _TERMINAL_REASONS.get(summary.state)
+    if reason is None:  # The flow has not finished.
         return _open(resource, Reason.RUNNING, blocker, now_ms) | fields
     message = summary.finish_message
     if not message:
         message = types_pb2.FinishReason.Name(summary.finish_reason).removeprefix("FINISH_REASON_")
-    finished_at = summary.finished_at_ms or now_ms
-    return (
-        finished(
-            resource, reason, "" if reason is Reason.SUCCEEDED else message, now_ms, finished_at
-        )
-        | fields
-    )
+    if reason is Reason.SUCCEEDED:
+        message = ""
+    finished_ms = summary.finished_at_ms or now_ms
+    return finished(resource, reason, message, now_ms, finished_ms) | fields
 
 
 def finished(
@@ -383,15 +403,14 @@ def _status_after_cluster_restore(resource: model.Resource, now_ms: int) -> dict
     if earlier.name != resource.key.name:
         return None  # This is a renamed copy of another FlowRun, so it must run again.
     if earlier.outcome is not None and earlier.outcome in {Reason.SUCCEEDED, *UNSUCCESSFUL}:
-        status = finished(
-            resource,
-            earlier.outcome,
-            earlier.message,
-            now_ms,
-            conditions.parse_ms(earlier.completion_time),
-        )
-        return status | ({"flowId": earlier.flow_id} if earlier.flow_id else {})
-    return submitted(resource, earlier.flow_id, now_ms) if earlier.flow_id else None
+        finished_ms = conditions.parse_ms(earlier.completion_time)
+        status = finished(resource, earlier.outcome, earlier.message, now_ms, finished_ms)
+        if earlier.flow_id:
+            status["flowId"] = earlier.flow_id
+        return status
+    if earlier.flow_id:  # The run was submitted, but no outcome was recorded.
+        return submitted(resource, earlier.flow_id, now_ms)
+    return None
 
 
 def _add_missing_stalled_condition(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:

@@ -103,53 +103,72 @@ def progress(members: Collection[Member], policy: Policy, now_ms: int) -> Progre
     There is a limited number of *places*. A turn takes one when it starts, and keeps it until it
     succeeds. The upgrade is stopped if failed turns fill every place and no turn is still running.
     """
-    started = [member for member in members if _phase(member, policy) is not None]
-    is_proven = any(_phase(member, policy) is Phase.SUCCEEDED for member in started)
-    unfinished = [member for member in started if _phase(member, policy) is not Phase.SUCCEEDED]
-    if is_proven:
-        # A Broker that is now absent, or pinned to another image, gives up its place. It must not
-        # do so before the image is proven, or pinning a failed Broker to its old image would pass
-        # the bad image on to the next Broker.
-        unfinished = [
-            member
-            for member in unfinished
-            if not member.is_absent and _wants_default_image(member, policy)
-        ]
-    failed = [member for member in unfinished if has_failed(member, policy, now_ms)]
+    is_proven = any(_phase(member, policy) is Phase.SUCCEEDED for member in members)
+    is_proof_required = not is_proven and policy.limit != 0
+    places = _count_places(len(members), policy, is_proven=is_proven)
+    occupants = [member for member in members if _takes_place(member, policy, is_proven=is_proven)]
+    failed = [member for member in occupants if has_failed(member, policy, now_ms)]
+    is_stopped = len(failed) >= places and len(failed) == len(occupants)
 
     waiting = [member for member in members if is_waiting(member, policy)]
-    # A Broker that failed with an earlier image does not wait for a place, because this image may
-    # fix it.
+    next_turns = _choose_next_turns(waiting, free_places=places - len(occupants))
+
+    can_be_proven = bool(occupants or next_turns)
+    bystanders: frozenset[str] = frozenset()
+    # Bystanders get the image only once it is proven, unless no proof is required or possible.
+    if not is_proof_required or not can_be_proven:
+        bystanders = frozenset(
+            member.namespace
+            for member in waiting
+            if member.namespace not in next_turns and not _can_prove_image(member)
+        )
+    is_proof_awaited = bool(waiting) and is_proof_required
+    return Progress(is_proven, is_stopped, next_turns, bystanders, is_proof_awaited)
+
+
+def _count_places(broker_count: int, policy: Policy, *, is_proven: bool) -> int:
+    """Return how many turns may be running or failed at the same time."""
+    if policy.limit == 0:
+        # There is no limit, so even the failure of every Broker must not stop the upgrade.
+        return broker_count + 1
+    return policy.limit if is_proven else 1
+
+
+def _takes_place(member: Member, policy: Policy, *, is_proven: bool) -> bool:
+    """Return whether a Broker has a running or failed turn that counts toward the limit."""
+    phase = _phase(member, policy)
+    if phase is None or phase is Phase.SUCCEEDED:
+        return False
+    if not is_proven:
+        # Every such turn counts for now. Otherwise, pinning a failed Broker to its old image would
+        # pass the bad image on to the next Broker.
+        return True
+    return not member.is_absent and _wants_default_image(member, policy)
+
+
+def _choose_next_turns(waiting: Collection[Member], free_places: int) -> frozenset[str]:
+    """Return the namespaces of the waiting Brokers that start their turns now.
+
+    `free_places` is how many more turns the limit allows. Brokers that failed with an earlier
+    image start regardless of it, because this image may fix them. Any places that they leave go
+    to healthy Brokers.
+    """
     retries = {
         member.namespace for member in waiting if _failed_before(member) and not member.is_absent
     }
-    others = [member for member in waiting if member.namespace not in retries]
-    eligible = [member for member in others if member.is_healthy and not member.is_absent]
+    eligible = [
+        member for member in waiting if member.namespace not in retries and _can_prove_image(member)
+    ]
     # A Broker goes first if its upgrade is needed by a resource in its namespace.
     eligible.sort(key=lambda member: (not member.is_needed, member.namespace))
-    bystanders = {
-        member.namespace for member in others if member.is_absent or not member.is_healthy
-    }
+    remaining_places = max(0, free_places - len(retries))
+    chosen = {member.namespace for member in eligible[:remaining_places]}
+    return frozenset(retries | chosen)
 
-    if policy.limit == 0:
-        # There is no limit, so even the failure of every Broker leaves a place.
-        places = len(members) + 1
-    elif is_proven:
-        places = policy.limit
-    else:
-        places = 1
-    free_places = max(0, places - len(unfinished) - len(retries))
-    next_turns = retries | {member.namespace for member in eligible[:free_places]}
-    is_proof_required = not is_proven and policy.limit != 0
-    can_be_proven = bool(unfinished or next_turns)
-    # Bystanders wait for the image to be proven, unless no Broker could prove it.
-    if is_proof_required and can_be_proven:
-        bystanders = set()
-    is_stopped = len(failed) >= places and len(failed) == len(unfinished)
-    is_proof_awaited = bool(waiting) and is_proof_required
-    return Progress(
-        is_proven, is_stopped, frozenset(next_turns), frozenset(bystanders), is_proof_awaited
-    )
+
+def _can_prove_image(member: Member) -> bool:
+    """Return whether a Broker is healthy and can restart, so that its turn would test the image."""
+    return member.is_healthy and not member.is_absent
 
 
 def decide(
@@ -162,34 +181,37 @@ def decide(
     if not _wants_default_image(member, policy):
         return Decision(member.pinned_image, _turn_after_pinning(member, state, policy, now_ms))
     is_outdated = _is_outdated(member, policy)
-    phase = _phase(member, policy)
-    is_newly_unpinned = member.was_pinned and not member.pinned_image
-    # From here on, a pinned image is the default image.
-    is_newly_pinned_to_default = bool(member.pinned_image) and phase is None
-    if is_outdated and (is_newly_unpinned or is_newly_pinned_to_default):
+    if is_outdated and _has_edit_selected_default(member, policy):
         # An edit of spec.image takes effect at once. It counts as a turn, which lets a user choose
         # the first Broker.
-        can_prove = member.is_healthy and not member.is_absent
-        return Decision(
-            policy.image, _enter(Phase.BACKING_UP, policy, now_ms) if can_prove else None
-        )
-    if phase is not None:
-        # The turn has started. It succeeds once the Broker runs the image, with one exception.
+        turn = _enter(Phase.BACKING_UP, policy, now_ms) if _can_prove_image(member) else None
+        return Decision(policy.image, turn)
+    has_turn_started = _phase(member, policy) is not None
+    if has_turn_started:
         # A replaced volume, as after a restore, does not show that the image can open existing
         # data, so it cannot give the first success that other Brokers are waiting for.
         would_be_false_proof = member.has_new_volume and state.is_proof_awaited
         has_succeeded = is_running and not is_outdated and not would_be_false_proof
-        return Decision(
-            policy.image, _advance_turn(member, policy, now_ms, has_succeeded=has_succeeded)
-        )
+        turn = _advance_turn(member, policy, now_ms, has_succeeded=has_succeeded)
+        return Decision(policy.image, turn)
     if not is_outdated or member.namespace in state.bystanders:
-        return Decision(policy.image)
+        return Decision(policy.image)  # It needs no turn.
     if member.namespace in state.next_turns:
         return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms))
     # The Broker keeps its image and waits. A failed earlier turn is kept, because it entitles the
     # Broker to a retry. A successful one is dropped, or a rollback to its image would count as
     # already proven.
     return Decision(member.image, member.turn if _failed_before(member) else None)
+
+
+def _has_edit_selected_default(member: Member, policy: Policy) -> bool:
+    """Return whether the user has just removed spec.image, or set it to the default image.
+
+    A Broker that is pinned to the default image counts only until its turn starts.
+    """
+    if not member.pinned_image:
+        return member.was_pinned
+    return member.pinned_image == policy.image and _phase(member, policy) is None
 
 
 def after_backup(turn: Turn | None, policy: Policy, now_ms: int) -> Turn | None:

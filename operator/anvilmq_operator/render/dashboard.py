@@ -76,6 +76,24 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
         pod.secret_volume(f"group-{index}", item.secret_name, "token")
         for index, item in enumerate(options.group_tokens)
     ]
+    container = pod.container(
+        broker,
+        _COMPONENT,
+        pod.secret_mounts(volumes),
+        command=["anvilmq", "dashboard"],
+        args=_arguments(names, broker),
+        env=parts.env(settings),
+        ports=[{"name": "http", "containerPort": n.DASHBOARD_PORT, "protocol": "TCP"}],
+        readinessProbe=pod.probe("/healthz", period=5, failures=3),
+        livenessProbe=pod.probe("/healthz", period=10, failures=12),
+    )
+    container["resources"] = options.resources or _DEFAULT_RESOURCES
+    return {"metadata": metadata, "spec": pod.auxiliary_spec(broker, container, volumes)}
+
+
+def _arguments(names: n.Names, broker: EffectiveBroker) -> list[str]:
+    """Return the command-line arguments of `anvilmq dashboard`."""
+    options = broker.spec.dashboard
     service = names.dashboard_host
     hosts = (
         n.DASHBOARD,
@@ -84,33 +102,18 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
         f"{service}.cluster.local",
         *options.allowed_hosts,
     )
-    container = pod.container(
-        broker,
-        _COMPONENT,
-        pod.secret_mounts(volumes),
-        command=["anvilmq", "dashboard"],
-        args=[
-            "--host=::",
-            f"--port={n.DASHBOARD_PORT}",
-            *(f"--allowed-host={host}" for host in hosts),
-        ],
-        env=parts.env(settings),
-        ports=[{"name": "http", "containerPort": n.DASHBOARD_PORT, "protocol": "TCP"}],
-        readinessProbe=pod.probe("/healthz", period=5, failures=3),
-        livenessProbe=pod.probe("/healthz", period=10, failures=12),
-    )
+    arguments = ["--host=::", f"--port={n.DASHBOARD_PORT}"]
+    arguments += [f"--allowed-host={host}" for host in hosts]
     if options.allow_anonymous:
-        container["args"].append("--allow-anonymous")
+        arguments.append("--allow-anonymous")
     if options.base_path:
-        container["args"].append(f"--base-path={options.base_path}")
-    container["args"] += [f"--trusted-proxy={cidr}" for cidr in options.trusted_proxies]
+        arguments.append(f"--base-path={options.base_path}")
+    arguments += [f"--trusted-proxy={cidr}" for cidr in options.trusted_proxies]
     if options.token_header:
-        container["args"].append(f"--token-header={options.token_header}")
+        arguments.append(f"--token-header={options.token_header}")
     if options.groups_header:
-        container["args"].append(f"--groups-header={options.groups_header}")
-    container["args"] += [
-        f"--group-token={item.group}={pod.secret_path(f'group-{index}')}/token"
-        for index, item in enumerate(options.group_tokens)
-    ]
-    container["resources"] = options.resources or _DEFAULT_RESOURCES
-    return {"metadata": metadata, "spec": pod.auxiliary_spec(broker, container, volumes)}
+        arguments.append(f"--groups-header={options.groups_header}")
+    for index, group_token in enumerate(options.group_tokens):
+        directory = pod.secret_path(f"group-{index}")
+        arguments.append(f"--group-token={group_token.group}={directory}/token")
+    return arguments

@@ -68,15 +68,21 @@ def leave_lost_nodes(spec: dict[str, Any]) -> None:
     This is only for pods that can safely overlap with their replacement. A user's toleration takes
     precedence.
     """
-    own = spec.get("tolerations") or []
-    covered = {
-        item.get("key") or "" for item in own if item.get("effect") in (None, "", "NoExecute")
+    user_tolerations = spec.get("tolerations") or []
+    # In a toleration, an empty effect matches every effect, and an empty key matches every taint.
+    tolerated_keys = {
+        toleration.get("key") or ""
+        for toleration in user_tolerations
+        if toleration.get("effect") in (None, "", "NoExecute")
     }
-    brief = {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": _LOST_NODE_S}
-    spec["tolerations"] = [
-        *own,
-        *({"key": key, **brief} for key in _LOST_NODE_TAINTS if not covered & {key, ""}),
+    tolerates_every_taint = "" in tolerated_keys
+    briefly = {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": _LOST_NODE_S}
+    added = [
+        {"key": taint, **briefly}
+        for taint in _LOST_NODE_TAINTS
+        if not tolerates_every_taint and taint not in tolerated_keys
     ]
+    spec["tolerations"] = [*user_tolerations, *added]
 
 
 def container(

@@ -92,39 +92,14 @@ def permissions(pool: Pool, environment: Environment) -> list[dict[str, Any]]:
 def deployment(
     pool: Pool, spec: PoolSpec, environment: Environment, replicas: int
 ) -> dict[str, Any]:
-    """Render the Deployment, with the user's `spec.podTemplate` merged over the generated pod. Raises Malformed."""
-    # A runner that runs its jobs in pods stops before its replacement starts. Otherwise, the new
-    # one could fill its slots with new jobs, and have no room to adopt the old one's running pods.
-    surge = (
-        {"maxSurge": 0, "maxUnavailable": 1}
-        if spec.runs_pods
-        else {"maxSurge": "25%", "maxUnavailable": 0}
-    )
-    template = _overlay(_template(pool, spec, environment), spec.pod_template)
-    for name in ("labels", "annotations"):
-        if not isinstance(template["metadata"].get(name, {}), dict):
-            raise model.Malformed(f"spec.podTemplate.metadata.{name}: must be a map")
-    template["metadata"]["labels"] |= selector(pool.name)
-    if spec.handlers:
-        # Validate the user's tolerations, and then add short ones, so that a runner on a lost node
-        # is replaced soon.
-        try:
-            msgspec.convert(
-                template["spec"].get("tolerations"), list[dict[str, str | int | None]] | None
-            )
-        except msgspec.ValidationError as error:
-            raise model.Malformed(f"spec.podTemplate.spec.tolerations: {error}") from None
-        pod.leave_lost_nodes(template["spec"])
-    # The hash lets `is_up_to_date` tell whether a pod was created from this template.
-    template["metadata"]["annotations"] = {
-        **template["metadata"].get("annotations", {}),
-        _TEMPLATE_HASH: parts.fingerprint(template),
-    }
-    if spec.needs_account and template["spec"]["serviceAccountName"] != object_name(pool.name):
-        raise model.Malformed(
-            "spec.podTemplate.spec.serviceAccountName: a runner of pods uses its own ServiceAccount; "
-            "set serviceAccountName in the handler's pod instead"
-        )
+    """Render a pool's Deployment. Raises Malformed."""
+    if spec.runs_pods:
+        # A runner that runs its jobs in pods stops before its replacement starts. Otherwise, the
+        # new one could fill its slots with new jobs, and have no room to adopt the old one's pods.
+        rolling_update: dict[str, int | str] = {"maxSurge": 0, "maxUnavailable": 1}
+    else:
+        rolling_update = {"maxSurge": "25%", "maxUnavailable": 0}
+    template = _merged_template(pool, spec, environment)
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
@@ -133,10 +108,42 @@ def deployment(
             "replicas": replicas,
             "revisionHistoryLimit": 3,
             "selector": {"matchLabels": selector(pool.name)},
-            "strategy": {"type": "RollingUpdate", "rollingUpdate": surge},
+            "strategy": {"type": "RollingUpdate", "rollingUpdate": rolling_update},
             "template": template,
         },
     }
+
+
+def _merged_template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str, Any]:
+    """Merge the user's `spec.podTemplate` over the generated pod template. Raises Malformed."""
+    template: dict[str, Any] = _overlay(_template(pool, spec, environment), spec.pod_template)
+    for name in ("labels", "annotations"):
+        if not isinstance(template["metadata"].get(name, {}), dict):
+            raise model.Malformed(f"spec.podTemplate.metadata.{name}: must be a map")
+    template["metadata"]["labels"] |= selector(pool.name)
+    if spec.handlers:
+        # This pod is the operator's runner, which should be replaced soon if its node is lost.
+        _validate_tolerations(template["spec"].get("tolerations"))
+        pod.leave_lost_nodes(template["spec"])
+    # The hash lets `is_up_to_date` tell whether a pod was created from this template.
+    template["metadata"]["annotations"] = {
+        **template["metadata"].get("annotations", {}),
+        _TEMPLATE_HASH: parts.fingerprint(template),
+    }
+    if spec.needs_account and template["spec"]["serviceAccountName"] != object_name(pool.name):
+        raise model.Malformed(
+            "spec.podTemplate.spec.serviceAccountName: a runner of pods uses its own "
+            "ServiceAccount; set serviceAccountName in the handler's pod instead"
+        )
+    return template
+
+
+def _validate_tolerations(tolerations: object) -> None:
+    """Raise Malformed unless the user's tolerations are unset or a list of flat maps."""
+    try:
+        msgspec.convert(tolerations, list[dict[str, str | int | None]] | None)
+    except msgspec.ValidationError as error:
+        raise model.Malformed(f"spec.podTemplate.spec.tolerations: {error}") from None
 
 
 def _labels(pool: Pool, environment: Environment) -> dict[str, str]:
@@ -159,7 +166,6 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
     """
     metadata: dict[str, Any] = {"labels": _labels(pool, environment)}
     volumes = [_secret_volume("token", spec.token_secret_name or n.BINDING, "token")]
-    grace_s = _grace_s(spec)
     if spec.handlers and pool.is_managed(spec.handlers):
         # The runner of the operator's own pool derives its queues from its handlers, and its total
         # concurrency from its memory limit.
@@ -167,36 +173,25 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         spec = msgspec.structs.replace(
             spec, queues=(), env=(*spec.env, {"name": MEMORY_LIMIT, "valueFrom": limit})
         )
-    variables = {
-        "ANVILMQ_URL": environment.url,
-        # Unlike a variable, a file is updated when the token is rotated.
-        "ANVILMQ_TOKEN_FILE": f"{pod.secret_path('anvilmq-token')}/token",
-        "ANVILMQ_GRACE": f"{grace_s}s",
-        **({"ANVILMQ_QUEUES": ",".join(spec.queues)} if spec.queues else {}),
-        "ANVILMQ_CONCURRENCY": str(spec.concurrency),
-    }
     if environment.ca:
         volumes.append(_secret_volume("ca", n.BINDING, "ca.crt"))
-        variables["ANVILMQ_CA_FILE"] = f"{pod.secret_path('anvilmq-ca')}/ca.crt"
         # Replace the pods when the CA changes, because open channels do not reload it.
         pod.annotate(metadata, _CA_HASH, parts.fingerprint(environment.ca))
-    pull_secrets = spec.image_pull_secrets
     if spec.handlers:
         pod.annotate(metadata, _CONFIG, _runner_config(pool, spec))
         volumes += _runner_volumes(spec)
-        pull_secrets = pull_secrets or environment.defaults.image_pull_secrets
-    # A custom command may not serve the health endpoints.
-    container = {
-        "name": CONTAINER,
-        **(_runner(spec, environment) if spec.handlers else _worker(pool, spec)),
-        "env": _overlay(parts.env(variables), list(spec.env)),
-        "volumeMounts": pod.secret_mounts(volumes),
-        "securityContext": pod.container_security(read_only=bool(spec.handlers)),
-        "terminationMessagePolicy": "FallbackToLogsOnError",
-        **({} if spec.command else _probes()),
-    }
-    result = {
-        **({"serviceAccountName": object_name(pool.name)} if spec.needs_account else {}),
+    return {"metadata": metadata, "spec": _pod_spec(pool, spec, environment, volumes)}
+
+
+def _pod_spec(
+    pool: Pool, spec: PoolSpec, environment: Environment, volumes: list[dict[str, Any]]
+) -> dict[str, Any]:
+    """Render the spec of a pool's pods. A pool with `handlers` also gets the runner's defaults."""
+    container = _container(pool, spec, environment, volumes)
+    pod_spec: dict[str, Any] = {}
+    if spec.needs_account:
+        pod_spec["serviceAccountName"] = object_name(pool.name)
+    pod_spec |= {
         "automountServiceAccountToken": spec.needs_account,
         # Service links would inject variables such as ANVILMQ_PORT, which look like settings.
         "enableServiceLinks": False,
@@ -204,19 +199,57 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
         # kubelet sends only one, so a pod that is deleted while it starts would keep taking jobs
         # for the whole grace period.
         "shareProcessNamespace": True,
-        "terminationGracePeriodSeconds": grace_s + _EXIT_MARGIN_S,
+        "terminationGracePeriodSeconds": _grace_s(spec) + _EXIT_MARGIN_S,
         "securityContext": pod.security(environment.defaults.pod_template.security_context),
-        "containers": [{key: value for key, value in container.items() if value}],
+        "containers": [container],
         "volumes": volumes,
-        **(
-            {"imagePullSecrets": [{"name": item.name} for item in pull_secrets]}
-            if pull_secrets
-            else {}
-        ),
     }
+    pull_secrets = spec.image_pull_secrets
     if spec.handlers:
-        result |= _placement(environment.runner)
-    return {"metadata": metadata, "spec": result}
+        pull_secrets = pull_secrets or environment.defaults.image_pull_secrets
+    if pull_secrets:
+        pod_spec["imagePullSecrets"] = [{"name": secret.name} for secret in pull_secrets]
+    if spec.handlers:
+        pod_spec |= _placement(environment.runner)
+    return pod_spec
+
+
+def _container(
+    pool: Pool, spec: PoolSpec, environment: Environment, volumes: list[dict[str, Any]]
+) -> dict[str, Any]:
+    """Render the operator's runner if the pool has `handlers`, or else the user's worker.
+
+    Empty fields are left out.
+    """
+    program = _runner(spec, environment) if spec.handlers else _worker(pool, spec)
+    generated_env = parts.env(_variables(spec, environment))
+    container: dict[str, Any] = {
+        "name": CONTAINER,
+        **program,
+        "env": _overlay(generated_env, list(spec.env)),
+        "volumeMounts": pod.secret_mounts(volumes),
+        "securityContext": pod.container_security(read_only=bool(spec.handlers)),
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    }
+    if not spec.command:  # A custom command may not serve the health endpoints.
+        container |= _probes()
+    return {key: value for key, value in container.items() if value}
+
+
+def _variables(spec: PoolSpec, environment: Environment) -> dict[str, str]:
+    """Return the environment variables that configure a pool's worker or runner."""
+    variables = {
+        "ANVILMQ_URL": environment.url,
+        # Unlike a variable, a file is updated when the token is rotated.
+        "ANVILMQ_TOKEN_FILE": f"{pod.secret_path('anvilmq-token')}/token",
+        "ANVILMQ_GRACE": f"{_grace_s(spec)}s",
+    }
+    if spec.queues:
+        variables["ANVILMQ_QUEUES"] = ",".join(spec.queues)
+    variables["ANVILMQ_CONCURRENCY"] = str(spec.concurrency)
+    if environment.ca:
+        variables["ANVILMQ_CA_FILE"] = f"{pod.secret_path('anvilmq-ca')}/ca.crt"
+    return variables
 
 
 def _grace_s(spec: PoolSpec) -> int:

@@ -82,47 +82,53 @@ def decide(
     rotation: str,
     fresh: NewTokens,
 ) -> Tokens:
-    """Keep the existing tokens and fill in any missing ones.
+    """Decide which tokens go into the broker's file, and which the two Secrets publish.
 
-    `rotation` is the value of the Broker's rotate-token annotation. A new value adds new tokens.
-    The previous tokens remain valid until the next rotation.
+    The admin token is for the operator, and the binding token is for applications. Existing ones
+    are kept, and missing ones are taken from `fresh`. `rotation` is the value of the Broker's
+    rotate-token annotation. A new value replaces both tokens, but the previous ones remain valid
+    until the next rotation.
 
     Raises:
         TokensInvalid: The existing file is invalid, and replacing it would discard the user's
             entries.
     """
     entries = _read(admin_secret)
-    managed = {name: entry.token for name, entry in _managed(entries).items()}
-    published_admin, published_binding = (
-        decoded(admin_secret, "token"),
-        decoded(binding_secret, "token"),
-    )
-    admin = managed.get(_ADMIN) or published_admin or fresh.admin
-    binding = managed.get(_BINDING) or published_binding or fresh.binding
+    in_file = _managed_tokens(entries)
+    published_admin = decoded(admin_secret, "token")
+    published_binding = decoded(binding_secret, "token")
+    admin = in_file.get(_ADMIN) or published_admin or fresh.admin
+    binding = in_file.get(_BINDING) or published_binding or fresh.binding
     previous = {
-        name: managed[name]
+        name: in_file[name]
         for name in (_ADMIN + _PREVIOUS, _BINDING + _PREVIOUS)
-        if name in managed
+        if name in in_file
     }
-    last = (
-        ((admin_secret or {}).get("metadata") or {}).get("annotations", {}).get(model.ROTATED, "")
-    )
-    if admin_secret is not None and rotation and rotation != last:
+
+    metadata = (admin_secret or {}).get("metadata") or {}
+    last_rotation = metadata.get("annotations", {}).get(model.ROTATED, "")
+    is_rotation_requested = bool(rotation) and rotation != last_rotation
+    if admin_secret is not None and is_rotation_requested:
         previous = {_ADMIN + _PREVIOUS: admin, _BINDING + _PREVIOUS: binding}
-        admin, binding = fresh.admin, fresh.binding
-    rotated = rotation or last
-    desired = {_ADMIN: admin, _BINDING: binding, **previous}
-    desired |= {
-        _VIEWER + end: _viewer_token(desired[_ADMIN + end])
-        for end in ("", _PREVIOUS)
-        if _ADMIN + end in desired
-    }
+        admin = fresh.admin
+        binding = fresh.binding
+    rotated = rotation or last_rotation
+
+    desired = _with_viewer_tokens({_ADMIN: admin, _BINDING: binding, **previous})
     file = _updated_file(decoded(admin_secret, FILE), entries, desired)
-    # If the `anvilmq-binding` Secret is missing, no client can be locked out, so publish the new
-    # token immediately.
-    if published_binding and (binding != published_binding or admin != published_admin):
-        return Tokens(file, published_admin or admin, published_binding, rotated, admin, binding)
-    return Tokens(file, admin, binding, rotated)
+    is_already_published = admin == published_admin and binding == published_binding
+    # Without a published binding token, no client can be locked out, so publish immediately.
+    if is_already_published or not published_binding:
+        return Tokens(file, admin, binding, rotated)
+    # Keep publishing the old tokens until the broker accepts the new ones.
+    return Tokens(
+        file,
+        admin=published_admin or admin,
+        binding=published_binding,
+        rotated=rotated,
+        next_admin=admin,
+        next_binding=binding,
+    )
 
 
 def admin(names: n.Names, broker: EffectiveBroker, tokens: Tokens) -> dict[str, Any]:
@@ -204,24 +210,42 @@ def _viewer_token(admin_token: str) -> str:
     return hmac.new(admin_token.encode(), _VIEWER.encode(), "sha256").hexdigest()
 
 
+def _with_viewer_tokens(tokens: Mapping[str, str]) -> dict[str, str]:
+    """Return the tokens plus a read-only one for the current and any previous admin token."""
+    result = dict(tokens)
+    for suffix in ("", _PREVIOUS):
+        if _ADMIN + suffix in tokens:
+            result[_VIEWER + suffix] = _viewer_token(tokens[_ADMIN + suffix])
+    return result
+
+
 def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) -> str:
-    """Return the file with these tokens. Writing it again would remove its comments, so append to it where possible."""
-    managed = {name: entry.token for name, entry in _managed(entries).items()}
-    if managed == tokens:
+    """Return the text of `tokens.yaml` with the operator's tokens set to `tokens`, by name.
+
+    `text` is the current file, and `entries` is its parsed form. Rewriting the file would remove
+    its comments, so read-only viewer tokens are appended if nothing else is missing.
+    """
+    in_file = _managed_tokens(entries)
+    if in_file == tokens:
         return text
-    if entries and all(
-        name.startswith(_VIEWER) or managed.get(name) == token for name, token in tokens.items()
-    ):
+    changed_names = [name for name, token in tokens.items() if in_file.get(name) != token]
+    only_viewers_changed = all(name.startswith(_VIEWER) for name in changed_names)
+    if entries and only_viewers_changed:
         added = [
             Entry(name=name, token=tokens[name], scopes=[Grant("read")])
-            for name in sorted(tokens.keys() - managed)
+            for name in sorted(tokens.keys() - in_file)
         ]
         appended = f"{text.rstrip()}\n{tokens_file.dump(added)}"
+        # Appending does not work with every YAML layout, so check the result.
         with contextlib.suppress(TokensInvalid):
-            parsed = _managed(tokens_file.parse(appended))
-            if {name: entry.token for name, entry in parsed.items()} == tokens:
+            if _managed_tokens(tokens_file.parse(appended)) == tokens:
                 return appended
     return _write(entries, tokens)
+
+
+def _managed_tokens(entries: list[Entry]) -> dict[str, str]:
+    """Return the operator's own tokens among the file's entries, by name."""
+    return {name: entry.token for name, entry in _managed(entries).items()}
 
 
 def _read(admin_secret: Mapping[str, Any] | None) -> list[Entry]:

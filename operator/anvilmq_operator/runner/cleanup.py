@@ -80,19 +80,33 @@ class Cleaner:
             # A Job is usually complete a second after its pod.
             await self._cluster.clock.sleep(2 * _SETTLE_S * self._cluster.load_factor)
             try:
-                jobs = [job for job in await self._cluster.completed_jobs() if job["name"] in self._succeeded]
-                obsolete = await self._apply_to_each(self._needs_cleanup, jobs)
-                await self._retire([(job, "succeeded") for job in obsolete])
-                for job in obsolete:
-                    del self._succeeded[job["name"]]
+                await self._retire_completed()
             except (KubeError, errors.AnvilError) as error:
                 _log.warning("sweep_failed", error=str(error))
                 self._succeeded.clear()  # The sweep takes these Jobs over.
-            now = self._cluster.now()
-            # A Job that has not completed in time is left to the sweep.
-            self._succeeded = {name: at for name, at in self._succeeded.items() if at > now - COMPLETION_S}
-            if any(at > now - SWEEP_S for at in self._succeeded.values()):
-                self._retire_requested.set()  # A recent Job will probably complete soon, so skip the long wait.
+            self._plan_next_batch()
+
+    async def _retire_completed(self) -> None:
+        """Retire the Jobs in `_succeeded` that are complete and whose attempts have ended."""
+        completed = await self._cluster.completed_jobs()
+        candidates = [job for job in completed if job["name"] in self._succeeded]
+        ended = await self._apply_to_each(self._needs_cleanup, candidates)
+        await self._retire([(job, "succeeded") for job in ended])
+        for job in ended:
+            del self._succeeded[job["name"]]
+
+    def _plan_next_batch(self) -> None:
+        """Leave slow Jobs to the sweep, and have `retire` check again soon if a recent one remains.
+
+        `_succeeded` maps the name of each Job that awaits retirement to when its pod's success was
+        noticed.
+        """
+        now = self._cluster.now()
+        cutoff = now - COMPLETION_S
+        self._succeeded = {name: at for name, at in self._succeeded.items() if at > cutoff}
+        has_recent_success = any(at > now - SWEEP_S for at in self._succeeded.values())
+        if has_recent_success:
+            self._retire_requested.set()  # Its Job will probably complete soon.
 
     async def run(self) -> None:
         """Sweep periodically, or sooner after `sweep_soon`, until cancelled. A busy runner sweeps less often."""
@@ -180,15 +194,23 @@ class Cleaner:
                 policy = await self._concurrency_policy(scheduler or "")
             if policy in _OVERLAPPING:
                 continue  # The scheduler lets its runs overlap.
-            await self._stop_jobs(selector, is_replaced=policy == scheduler_service_pb2.CONCURRENCY_POLICY_REPLACE)
+            is_replaced = policy == scheduler_service_pb2.CONCURRENCY_POLICY_REPLACE
+            await self._stop_jobs(selector, is_replaced=is_replaced)
             for pod in await self._cluster.pods(selector):
-                if pod_status.is_finished(pod):
-                    continue
-                # Always wait for the same job's pod. Wait for another job's only if it is
-                # terminating or should be.
-                if kind is Kind.OWN_JOB or pods.is_deleting(pod) or await self._has_ended(pod["metadata"]):
+                must_wait = await self._must_wait_for(pod, is_same_job=kind is Kind.OWN_JOB)
+                if must_wait:
                     stopping.append(pod)
         return stopping
+
+    async def _must_wait_for(self, pod: Live, *, is_same_job: bool) -> bool:
+        """Return whether a new pod must wait for this earlier pod to stop."""
+        if pod_status.is_finished(pod):
+            return False
+        if is_same_job:
+            return True
+        # Wait for another job's pod only if it is terminating, or should be because its attempt
+        # has ended.
+        return pods.is_deleting(pod) or await self._has_ended(pod["metadata"])
 
     async def _stop_jobs(self, selector: str, *, is_replaced: bool) -> None:
         """Delete the matching Jobs that are still active after their attempts ended in the broker.
@@ -324,21 +346,37 @@ class Cleaner:
             labels = {render.REPORTED: "true", render.OUTCOME: outcome}
             await self._cluster.patch_job(metadata["name"], labels, **fields)
 
-        kept, excess = _split_newest(jobs, int(limit)) if limit.isdecimal() else (jobs, [])
+        if not limit.isdecimal():
+            await self._apply_to_each(report, jobs)
+            return
+        kept, excess = _split_newest(jobs, int(limit))
         await self._apply_to_each(report, kept)
-        if limit.isdecimal():
-            # The history is read after the patches, so that the later of two concurrent batches
-            # sees both.
-            try:
-                async with self._cluster.cleanup_turns:
-                    history = await self._cluster.jobs(f"{render.HANDLER_HASH}={handler},{render.OUTCOME}={outcome}")
-                remaining = (job for job in history if not job["deletionTimestamp"])
-                _, oldest = _split_newest(remaining, int(limit))
-                excess += oldest
-            except KubeError as error:
-                _log.warning("sweep_failed", error=str(error))
+        # The history is read after the patches, so that the later of two concurrent batches sees
+        # both.
+        excess += await self._find_excess_history(handler, outcome, int(limit))
         # The pods have finished, so there is no need to wait for them.
         await self._apply_to_each(lambda metadata: self._cluster.delete_job(metadata, "Background"), excess)
+
+    async def _find_excess_history(
+        self,
+        handler: str | None,
+        outcome: str,
+        limit: int,
+    ) -> list[Live]:
+        """Return a handler's reported Jobs with this outcome, except for the newest `limit`.
+
+        If the Jobs cannot be listed, this logs the error and returns none.
+        """
+        selector = f"{render.HANDLER_HASH}={handler},{render.OUTCOME}={outcome}"
+        try:
+            async with self._cluster.cleanup_turns:  # This limits concurrent clean-up requests.
+                history = await self._cluster.jobs(selector)
+        except KubeError as error:
+            _log.warning("sweep_failed", error=str(error))
+            return []
+        remaining = (job for job in history if not job["deletionTimestamp"])
+        _, oldest = _split_newest(remaining, limit)
+        return oldest
 
 
 def _split_newest(jobs: Iterable[Live], count: int) -> tuple[list[Live], list[Live]]:
