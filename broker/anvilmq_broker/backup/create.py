@@ -13,7 +13,7 @@ from anvilmq_broker.backup import history, journal, snapshot
 from anvilmq_broker.backup.errors import BackupError, reporting
 from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.locations.urls import open_location
-from anvilmq_broker.backup.manifest import Manifest, backup_name
+from anvilmq_broker.backup.manifest import Listed, Manifest, backup_name
 from anvilmq_broker.backup.progress import OnProgress, ignore
 from anvilmq_broker.store.db.libsql import volume
 
@@ -31,25 +31,27 @@ def create_backup(
 ) -> Manifest:
     """Back up a database, which may be in use, to a directory or S3 prefix. Raise BackupError on failure.
 
-    `last_sequence` belongs to the last backup that this data directory knows of. If the location
+    `store_id` identifies the database. Backups are ordered by a sequence number, and
+    `last_sequence` is that of the last backup that this data directory knows of. If the location
     has a later backup of the same database, the directory is a copy or was rolled back, so the new
-    backup gets a new database ID.
+    backup gets a new `store_id`.
     """
     with (
         reporting(f"back up to {url}"),
         snapshot.staging_directory(staging_path(data_dir, url)) as staging,
     ):
-        location, name = open_location(url), backup_name(now_ms, label)
+        location = open_location(url)
+        name = backup_name(now_ms, label)
         journal.delete_orphans(data_dir, location)
         existing = location.backups()
         if any(backup.name == name for backup in existing):
             raise BackupError(f"{url} already contains {name}; try again")
-        own = [
+        sequences_of_database = [
             backup.sequence
             for backup in existing
             if backup.manifest and backup.manifest.store_id == store_id
         ]
-        if last_sequence is not None and max(own, default=0) > last_sequence:
+        if last_sequence is not None and max(sequences_of_database, default=0) > last_sequence:
             store_id = history.new_id()
         database = staging / f"{name}.db"
         contents = snapshot.copy(
@@ -67,13 +69,18 @@ def create_backup(
             store_id=store_id,
             scheduled=scheduled,
             inconsistencies=contents.inconsistencies,
-            sequence=max(
-                now_ms, (last_sequence or 0) + 1, existing[0].sequence + 1 if existing else 0
-            ),
+            sequence=_next_sequence(now_ms, last_sequence, existing),
         )
         with journal.changing(data_dir, name):
             _publish(location, database, manifest, on_progress)
         return manifest
+
+
+def _next_sequence(now_ms: int, last_sequence: int | None, newest_first: list[Listed]) -> int:
+    """Return a new backup's sequence number: the time, raised to exceed every earlier number."""
+    after_last_known = (last_sequence or 0) + 1
+    after_newest_listed = newest_first[0].sequence + 1 if newest_first else 0
+    return max(now_ms, after_last_known, after_newest_listed)
 
 
 def staging_path(data_dir: Path, url: str) -> Path:

@@ -27,32 +27,52 @@ _MESSAGEPACK_COLUMNS: Final = frozenset({
 
 
 def copy(db: StdlibConnection, table: Table) -> list[range] | None:
-    """Copy a table. Return None if it is intact, and otherwise the ranges of row IDs that may have lost rows.
+    """Copy a table's readable rows into the main database.
 
-    A scan stops at a damaged page. Probes at growing distances then find a readable row beyond it,
-    and a backward scan from there finds where the damage ends.
+    Return None if the table is intact, and otherwise the ranges of row IDs that may have lost rows.
     """
     columns = "SELECT name FROM pragma_table_info(?, ?)"
     if db.execute(columns, (table.name, "damaged")) != db.execute(columns, (table.name, "main")):
         raise Corrupt("its schema is unreadable")
+    # The column `wr` is true for a WITHOUT ROWID table, which cannot be scanned by row ID.
     if db.execute("SELECT 1 FROM pragma_table_list(?) WHERE schema = 'main' AND wr", (table.name,)):
         return _copy_whole(db, table)
-    ranges = [(1, _MAX_ROWID)]
-    while ranges:
-        low, high = ranges.pop()
-        if (low := _scan(db, table, low, high, step=1)) > high:
-            continue
-        attempts = (_seek(db, table, rowid, high) for rowid in _probes(low, high))
-        if readable := next(filter(None, attempts), None):
-            ranges += [(readable, high), (low, _scan(db, table, low, readable - 1, step=-1))]
+    _copy_around_damage(db, table)
     is_complete = _is_complete(db, table.name)
-    if not _delete_garbled(db, table, is_damaged=not is_complete) and is_complete:
+    had_garbled_rows = _delete_garbled(db, table, is_damaged=not is_complete)
+    if is_complete and not had_garbled_rows:
         return None
-    rowids = (
-        rowid for (rowid,) in db.execute(f"SELECT rowid FROM main.{table.name} ORDER BY rowid")
-    )
-    holes = (range(before + 1, after) for before, after in pairwise((0, *rowids, _MAX_ROWID)))
-    return [hole for hole in holes if hole and not _was_empty(db, table.name, hole)]
+    return _possibly_lost_ranges(db, table)
+
+
+def _copy_around_damage(db: Connection, table: Table) -> None:
+    """Copy a table's rows in ranges of row IDs, skipping the damaged pages.
+
+    A scan stops at a damaged page. Probes at growing distances then find a readable row beyond it,
+    and a backward scan from there finds where the damage ends.
+    """
+    ranges_to_copy = [(1, _MAX_ROWID)]
+    while ranges_to_copy:
+        low, high = ranges_to_copy.pop()
+        damage_start = _scan(db, table, low, high, step=1)
+        if damage_start > high:
+            continue  # The whole range was copied.
+        probe_results = (_seek(db, table, rowid, high) for rowid in _probes(damage_start, high))
+        readable_rowid = next(filter(None, probe_results), None)
+        if readable_rowid is None:
+            continue
+        damage_end = _scan(db, table, damage_start, readable_rowid - 1, step=-1)
+        ranges_to_copy.append((readable_rowid, high))
+        # There may be readable rows between two damaged pages.
+        ranges_to_copy.append((damage_start, damage_end))
+
+
+def _possibly_lost_ranges(db: Connection, table: Table) -> list[range]:
+    """Return the gaps between the copied row IDs, except those that the original provably had."""
+    rows = db.execute(f"SELECT rowid FROM main.{table.name} ORDER BY rowid")
+    rowids = [rowid for (rowid,) in rows]
+    gaps = (range(before + 1, after) for before, after in pairwise((0, *rowids, _MAX_ROWID)))
+    return [gap for gap in gaps if gap and not _was_empty(db, table.name, gap)]
 
 
 def missing_keys(db: Connection, table: str, columns: str, index: str = "") -> str:

@@ -137,28 +137,44 @@ def suspect_ids(db: SqliteDatabase) -> list[str]:
 
 
 def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[LostFlow]]:
-    """Delete the lost jobs and the rest of their flows, and release their keys. `damaged` names the damaged tables."""
+    """Delete the lost jobs and the rest of their flows, and return descriptions of them.
+
+    `damaged` names the damaged tables.
+    """
     for statement in _FIND_FLOWS:
         db.execute(statement)
     if "jobs" in damaged:
-        references = """SELECT t.name, k."from" FROM main.sqlite_schema AS t, pragma_foreign_key_list(t.name, 'main') AS k
-            WHERE t.type = 'table' AND k."table" = 'jobs'"""
-        sources = [
-            ("members", "id"),
-            ("(SELECT job_id FROM receipts WHERE expires_at IS NULL)", "job_id"),
-        ]
-        for table, column in (*db.execute(references), *sources):
-            db.execute(
-                f"INSERT OR IGNORE INTO lost SELECT {column} FROM {table} WHERE {column} NOT IN (SELECT id FROM jobs)"
-            )
+        _mark_missing_jobs_as_lost(db)
     for statement in (*_REMOVALS, _DESCRIBE):
         db.execute(statement)
     report = _describe(db, has_every_edge="edges" not in damaged)
+    # Release idempotency keys, so that the lost work can be added again.
     db.execute(
         f"DELETE FROM receipts WHERE job_id IN lost AND (expires_at IS NULL OR job_id IN ({_TO_REPEAT}))"
     )
     db.execute(f"DELETE FROM triggers WHERE job_id IN ({_TO_REPEAT})")
     db.execute("DELETE FROM jobs WHERE id IN lost")
+    _delete_orphans(db)
+    return report
+
+
+def _mark_missing_jobs_as_lost(db: SqliteDatabase) -> None:
+    """Add to `lost` every job that another table refers to, but that has no row in `jobs`."""
+    find_foreign_keys = """SELECT t.name, k."from" FROM main.sqlite_schema AS t, pragma_foreign_key_list(t.name, 'main') AS k
+            WHERE t.type = 'table' AND k."table" = 'jobs'"""
+    references_without_foreign_key = [
+        ("members", "id"),  # A temporary table of the jobs that belong to flows.
+        # A receipt records an idempotency key. It has no expiry time until its job finishes.
+        ("(SELECT job_id FROM receipts WHERE expires_at IS NULL)", "job_id"),
+    ]
+    for table, column in (*db.execute(find_foreign_keys), *references_without_foreign_key):
+        db.execute(
+            f"INSERT OR IGNORE INTO lost SELECT {column} FROM {table} WHERE {column} NOT IN (SELECT id FROM jobs)"
+        )
+
+
+def _delete_orphans(db: SqliteDatabase) -> None:
+    """Delete the rows that violate a foreign key, and repeat until there are none."""
     find_orphans = (
         'SELECT "table", json_group_array(rowid) FROM pragma_foreign_key_check GROUP BY 1'
     )
@@ -167,7 +183,6 @@ def remove(db: SqliteDatabase, damaged: list[str]) -> tuple[list[LostJob], list[
             db.connection.execute(
                 f"DELETE FROM {table} WHERE rowid IN (SELECT value FROM json_each(?))", (rowids,)
             )
-    return report
 
 
 def _describe(db: SqliteDatabase, *, has_every_edge: bool) -> tuple[list[LostJob], list[LostFlow]]:

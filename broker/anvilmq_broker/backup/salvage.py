@@ -207,6 +207,28 @@ def _copy_tables(
     return sorted(gaps)
 
 
+def _record_owners_of_missing_rows(connection: StdlibConnection, table: str) -> None:
+    """Add the jobs whose rows are missing from a damaged table to the temporary table `lost`.
+
+    The table's index still shows which job each missing row belonged to. If the index is damaged
+    too, every job that can have a row in the table counts as lost.
+    """
+    try:
+        select_owners = damaged_tables.missing_keys(connection, table, OWNER_COLUMNS[table])
+        connection.execute(f"INSERT OR IGNORE INTO lost {select_owners}")
+    except Corrupt:
+        if table == "slots":  # Only runs with a concurrency limit have slots.
+            _lose_limited_runs(connection)
+            return
+        if table == "checkpoints":
+            can_have_row = f"traits & {schema.DURABLE}"
+        else:  # The other tables describe flows.
+            can_have_row = "flow_id IS NOT NULL"
+        connection.execute(
+            f"INSERT OR IGNORE INTO lost SELECT id FROM main.jobs WHERE {can_have_row}"
+        )
+
+
 def _record_lost_jobs(db: SqliteDatabase, connection: StdlibConnection, gaps: _Gaps) -> None:
     """Record the jobs that the damage affects in two temporary tables.
 
@@ -220,21 +242,8 @@ def _record_lost_jobs(db: SqliteDatabase, connection: StdlibConnection, gaps: _G
             can_have_row = KEYED_BY_JOB[name]  # An SQL condition on the job.
             jobs = f"SELECT id FROM main.jobs WHERE id BETWEEN ? AND ? AND {can_have_row}"
             run(f"INSERT OR IGNORE INTO lost {jobs}", (gap[0], gap[-1]))
-    # In these tables, an index still shows which job each missing row belonged to.
     for name in gaps.keys() & OWNER_COLUMNS:
-        try:
-            run(
-                f"INSERT OR IGNORE INTO lost {damaged_tables.missing_keys(connection, name, OWNER_COLUMNS[name])}"
-            )
-        except Corrupt:
-            # The index is damaged too, so any job that can have such a row may have lost it.
-            if name == "slots":
-                _lose_limited_runs(connection)
-                continue
-            can_have_row = (
-                f"traits & {schema.DURABLE}" if name == "checkpoints" else "flow_id IS NOT NULL"
-            )
-            run(f"INSERT OR IGNORE INTO lost SELECT id FROM main.jobs WHERE {can_have_row}")
+        _record_owners_of_missing_rows(connection, name)
     if "jobs" in gaps:
         with suppress(Corrupt):
             jobs = damaged_tables.missing_keys(

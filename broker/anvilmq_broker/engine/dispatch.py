@@ -176,11 +176,12 @@ class Dispatcher:
         state = self._queues.get(queue)
         if (
             state is None
-            or not state.ring
+            or not state.ring  # The pools that may have credit, in round-robin order.
             or self.suspended
             or (pool := self._next_pool(state)) is None
         ):
             return None
+        # If any queue has jobs, one that was served less recently may be entitled to this slot.
         if (self._ready or self._later) and any(
             self._goes_before(other, state) for other in pool.queue_states
         ):
@@ -188,6 +189,7 @@ class Dispatcher:
         self._serve(state, pool)
         slot, taken = pool.slot, self.taken
         handle = slot.handle
+        # Count the slot as reserved until a job starts in it.
         taken[handle] = taken.get(handle, 0) + 1
         return slot
 
@@ -238,7 +240,7 @@ class Dispatcher:
         while (
             jobs < MAX_STARTED and size < MAX_STARTED_BYTES and in_time() and self.has_work(now_ms)
         ):
-            plan = self._plan()
+            plan = self._plan()  # The slots reserved for each queue. This consumes credit.
             try:
                 while plan and size < MAX_STARTED_BYTES:
                     state, slots = next(iter(plan.items()))
@@ -249,12 +251,15 @@ class Dispatcher:
                     for item in started:
                         size += len(item.delivery.data) + item.delivery.checkpoint_bytes
                     if len(started) < len(slots):
+                        # The queue ran out of ready jobs. Give back the unused credit, and restore
+                        # the round-robin position of the pools that received nothing.
                         self._exhaust(
                             batch, state, _unused(slots, started), now_ms, progressed=bool(started)
                         )
                         if len(state.ring) > 1:
                             self._rotate(state, slots, started)
             finally:
+                # Give back the credit reserved for queues that were not reached.
                 for slots in plan.values():
                     self._return(slots)
 
@@ -318,7 +323,11 @@ class Dispatcher:
     def _rotate(
         self, state: QueueState, offered: list[protocol.Slot], started: list[protocol.Started]
     ) -> None:
-        """Undo the turns that a plan took for unused slots, so that only the pools that received a job move to the back."""
+        """Correct a queue's round-robin order after only some of the offered slots received a job.
+
+        Reserving a slot moves its pool toward the back of `state.ring`, an ordered set. This moves
+        all of the offered pools to the front, and then only those that received a job to the back.
+        """
         pools = map(self._by_handle.get, dict.fromkeys([slot.handle for slot in offered]))
         offered_pools = {pool: None for pool in pools if pool is not None and pool in state.ring}
         ring = state.ring = offered_pools | state.ring

@@ -110,6 +110,7 @@ class Inbox:
         Settlements go next because they free slots and are cheaper to apply together. Commands of
         one kind from one connection keep their order.
         """
+        # A claim that was set aside earlier goes before any new frame.
         if (
             iteration.bytes < MAX_BYTES
             and (claim := self._claim_backlog.take(iteration)) is not None
@@ -150,6 +151,7 @@ class Inbox:
                 size += len(message.items)
             else:
                 size += 1
+                # A message with a handler is processed in memory, and may produce a command.
                 handler = handlers.get(type(message))
                 if handler is None:
                     others.append(Item(peer, call, cast("Command", message)))
@@ -160,11 +162,14 @@ class Inbox:
                     # its limits.
                     break
         iteration.size += size
+        # Settlements that nothing waits for do not justify a commit of their own.
         if not (reports or others or iteration.items) and self._can_defer(settlements):
             self._defer(settlements)
             return []
         if not (settlements or self._deferred):
             return [*reports, *others]
+        # There will be a commit, but the settlements may still wait for a later one, so that more
+        # of them are applied together.
         if (
             not reports
             and self._keeps_gathering(others or iteration.items)

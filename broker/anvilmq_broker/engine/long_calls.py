@@ -107,18 +107,25 @@ class LongCalls:
         return [item]
 
     def take_expensive(self, in_time: Callable[[], bool]) -> Iterator[Item]:
-        """Yield one deferred task, and then expensive commands until the time is up. They must end the batch."""
+        """Yield the slow commands that the caller must execute last in its batch.
+
+        First comes one of the store's deferred tasks, if any is due. Expensive commands follow
+        until `in_time` returns False. A command that must wait is set aside instead.
+        """
         if self._store.has_deferred_work() and self._clock.monotonic_ms() >= self._next_task_ms:
             yield Item(None, 0, RunDeferred())
         while self._expensive:
             item = self._expensive.popleft()
-            if not self._block(item):
-                yield item
-                if not in_time():
-                    return
-                # `must_wait` does not know about a bulk add until it has been committed.
-                if any(isinstance(outcome, BulkAccepted) for _, outcome in self._outcomes):
-                    return
+            is_set_aside = self._block(item)
+            if is_set_aside:
+                continue
+            yield item
+            if not in_time():
+                return
+            # Stop after accepting a bulk add. Until it is committed, the store cannot tell which
+            # later commands must wait for it.
+            if any(isinstance(outcome, BulkAccepted) for _, outcome in self._outcomes):
+                return
 
     def take_all(self) -> list[Item]:
         """Remove and return every waiting command."""

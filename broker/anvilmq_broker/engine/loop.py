@@ -125,7 +125,7 @@ class Engine:
         self._trim_delay_ms = GATHER_MS if linger_ms else 0
         self._next_batch_ms: float | None = None
         self._iteration_ms = 0.0
-        self._taken = 0
+        self._previous_batch_size = 0
         self.confirm_leadership: Callable[[], None] | None = None
         """Called between receiving requests and handling them. It raises StoreError if another engine has taken over."""
 
@@ -365,30 +365,35 @@ class Engine:
         """Yield the batch's commands in order: pruning, client commands, timer commands and expensive commands.
 
         Pruning goes first so that it cannot delete a job that finishes in this batch before its
-        result is read.
+        result is read. The caller applies each chunk before it asks for the next, so timing a
+        `yield` measures that chunk.
         """
         if self._postponed is not None:
+            # Commands whose write was postponed take the place of pruning.
             yield self._resume(iteration, self._postponed)
         elif prune := self._pruner.due(
-            iteration.now_ms, self._taken, free_space=self._store.should_free_space()
+            iteration.now_ms, self._previous_batch_size, free_space=self._store.should_free_space()
         ):
             pruning = [Item(None, 0, prune)]
             iteration.items += pruning
             began = self._clock.monotonic_ms()
             yield pruning
             self._pruner.record_duration(self._clock.monotonic_ms() - began)
+        # A trim deletes the finished jobs that exceed a retention count.
         if trims := self.memory.take_trims():
             yield self._readmit(iteration, [Item(None, 0, trim) for trim in trims])
         began = self._clock.monotonic_ms()
         while iteration.size < MAX_ITEMS and iteration.bytes < MAX_BYTES and self._in_time(began):
-            taken = iteration.size
+            size_before = iteration.size
             chunk = self._long_calls.take_unblocked() or self._inbox.take(iteration)
-            if not chunk and iteration.size == taken:
-                break
+            if not chunk and iteration.size == size_before:
+                break  # There was nothing left to read.
+            # Set aside the commands that are expensive or must wait.
             chunk = self._long_calls.divert(self._admit(iteration, chunk))
             iteration.items += chunk
             yield chunk
-        self._taken = iteration.size
+        self._previous_batch_size = iteration.size
+        # A command that needs a template rendered may now be able to continue.
         if unrendered := self._long_calls.take_unrendered():
             yield self._readmit(iteration, unrendered)
         due = self._due(iteration)
@@ -401,8 +406,8 @@ class Engine:
         yield due
         self.memory.scheduler.record_duration(self._clock.monotonic_ms() - began)
         for item in self._long_calls.take_expensive(lambda: self._in_time(began)):
-            # Pruning keeps pace with the size of the previous batch.
-            self._taken += costs.MAX_CHEAP_JOBS
+            # Count an expensive command as many jobs, so that the next pruning pass is larger.
+            self._previous_batch_size += costs.MAX_CHEAP_JOBS
             yield self._readmit(iteration, [item])
 
     def _readmit(self, iteration: Iteration, items: list[Item]) -> list[Item]:

@@ -34,7 +34,7 @@ class Pruner:
     def __init__(self, clock: Clock, prune_at_ms: Callable[[], int | None]) -> None:
         self._clock = clock
         self._prune_at_ms = prune_at_ms
-        self._more = False
+        self._has_more_rows = False
         self._removed = 0
         self._row_limit = MAX_ROWS
         self._next_ms: float | None = clock.monotonic_ms() + FIRST_CHECK_MS
@@ -62,23 +62,28 @@ class Pruner:
         if free_space:
             return Prune(limit, free_space=True)
         if self._next_expiry_ms is not None and self._next_expiry_ms <= now_ms:
+            # The earliest row has expired, so make the next check due now.
             self._next_expiry_ms = None
             self._wait(0)
+        # `_next_ms` is the monotonic time of the next check, or None if none is scheduled.
         if self._next_ms is None or self._clock.monotonic_ms() < self._next_ms:
             return None
-        if not self._more:
-            at_ms = self._prune_at_ms()
-            if at_ms is None or at_ms > now_ms:
-                self._next_ms, self._next_expiry_ms = None, at_ms
+        if not self._has_more_rows:
+            # The last pass left nothing behind, so ask the store when its next row expires.
+            expiry_ms = self._prune_at_ms()
+            if expiry_ms is None or expiry_ms > now_ms:
+                self._next_ms = None
+                self._next_expiry_ms = expiry_ms
                 return None
-        self._more = False
+        self._has_more_rows = False
+        # Assume that the pass deletes nothing. Otherwise, `pruned` shortens this delay.
         self._wait(EMPTY_PASS_DELAY_MS)
         return Prune(limit)
 
     def pruned(self, outcome: Pruned) -> None:
         """Record the outcome of a pass and schedule the next one."""
         # The time of a pass that freed space says little about the cost of a row.
-        self._more, self._removed = outcome.more, 0 if outcome.early else outcome.rows
+        self._has_more_rows, self._removed = outcome.more, 0 if outcome.early else outcome.rows
         if outcome.rows or outcome.more:
             # A queue at its count limit always has a few rows to delete. Let them accumulate,
             # because a pass runs a dozen statements however little it finds.

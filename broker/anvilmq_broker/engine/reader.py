@@ -172,16 +172,18 @@ class Reader:
         )
 
     def _annotate_flow(self, response: QueryResult) -> QueryResult:
+        """If the response is an unfinished flow, add to each blocked job why it is blocked."""
         if not isinstance(response, FlowFound):
             return response
-        if not any(count for state, count in response.counts.items() if state not in TERMINAL):
+        has_unfinished_jobs = any(
+            count for state, count in response.counts.items() if state not in TERMINAL
+        )
+        if not has_unfinished_jobs:
             return response
         blocked = {item.job.number: item for item in self._store.blocked_jobs()}
-        return (
-            msgspec.structs.replace(response, root=_with_blocked(response.root, blocked))
-            if blocked
-            else response
-        )
+        if not blocked:
+            return response
+        return msgspec.structs.replace(response, root=_with_blocked(response.root, blocked))
 
     def _annotate_queues(self, response: QueryResult, now_ms: int) -> QueryResult:
         if not isinstance(response, QueuePage):

@@ -103,14 +103,18 @@ class Scheduler:
                 batch.
         """
         if now_ms - self._last_ms > PAUSE_MS:
+            # A long gap since the previous call counts as downtime.
             self.serving_since_ms = now_ms
         self._last_ms = now_ms
-        if self._full_until is not None:
+        if self._full_until is not None:  # Firing is paused because the volume was full.
             self._check_free_space(now_ms, has_capacity)
         pending: list[Command] = []
         if self._reanchor_after is not None:
+            # The clock stepped back. Continue recomputing the next runs from this cursor.
             pending.append(ReanchorSchedulers(self._reanchor_after))
-        if (retried := self._retry()) and has_capacity():
+        # Schedulers that stopped because of an invalid schedule are retried periodically.
+        retried = self._take_stopped_to_retry()
+        if retried and has_capacity():
             pending.append(FireDue(retried, self.serving_since_ms))
         if self._may_fire(now_ms, has_capacity) and not self._should_yield(busy):
             self._firing = self._timers.pop_due(now_ms, self._batch_limit)
@@ -146,7 +150,7 @@ class Scheduler:
             counts[state] = counts.get(state, 0) + 1
         return counts
 
-    def _retry(self) -> list[str]:
+    def _take_stopped_to_retry(self) -> list[str]:
         """Return the next group of stopped schedulers to retry."""
         if self._stopped and not self._retrying and self._clock.monotonic_ms() >= self._retry_ms:
             self._retry_ms = self._clock.monotonic_ms() + RETRY_MS

@@ -119,39 +119,57 @@ class Sessions:
         if earlier is not None:
             self._end(earlier)
             notices.after.append((earlier.peer, SessionEnded(earlier.number, "SESSION_REPLACED")))
+        # Also close any session that has the same number on this connection.
         self.close(peer, message.session)
         session = Session(peer, message.session, message.worker, self._clock.wall_ms())
         for pool in message.pools:
             self._open_pool(session, pool)
         self._by_key[peer.id, message.session] = session
         self._by_worker[worker_id] = session
-        # A restart of the engine loses the options that the worker declared for its leases.
-        options = {
-            queue: pool.leases for pool in message.pools if pool.leases for queue in pool.queues
-        }
-        for ref in message.resume if options else ():
-            if (lease := self._leases.find(ref.token)) is not None and lease.queue in options:
-                lease.adopt(options[lease.queue])
+        self._restore_lease_options(message)
+        # Renew the leases of the running jobs. An interrupt tells the worker to stop a job.
         interrupts = [
             interrupt
             for ref in message.resume
             if (interrupt := self.renew(ref, worker_id)) is not None
         ]
         notices.before.append((peer, Opened(message.session, interrupts)))
-        listed = {ref.token for ref in message.resume}
-        held = list(self._leases.held_by(worker_id))
-        if unscoped(worker_id) != worker_id:
-            # A lease stored without an authenticated identity (see `client_ids`) may belong to
-            # another client with the same worker ID. Count it as this worker's only if the worker
-            # serves its queue.
+        abandoned = self._abandoned_leases(message)
+        return Reap(abandoned=abandoned) if abandoned else None
+
+    def _restore_lease_options(self, message: OpenSession) -> None:
+        """Apply a reconnecting worker's lease options to the jobs that it is still running.
+
+        The options are kept only in memory, so a restart of the engine loses them.
+        """
+        options_by_queue = {
+            queue: pool.leases for pool in message.pools if pool.leases for queue in pool.queues
+        }
+        if not options_by_queue:
+            return
+        for ref in message.resume:
+            lease = self._leases.find(ref.token)
+            if lease is not None and lease.queue in options_by_queue:
+                lease.adopt(options_by_queue[lease.queue])
+
+    def _abandoned_leases(self, message: OpenSession) -> list[LeaseRef]:
+        """Return the leases that a reconnecting worker holds but does not list as running."""
+        worker_id = message.worker.worker_id
+        running_tokens = {ref.token for ref in message.resume}
+        leases = list(self._leases.held_by(worker_id))
+        # The ID of an authenticated worker includes its identity, which `unscoped` removes.
+        plain_id = unscoped(worker_id)
+        if plain_id != worker_id:
+            # A lease stored under the plain ID may belong to another client with the same ID.
+            # Count it as this worker's only if the worker serves its queue.
             queues = {queue for pool in message.pools for queue in pool.queues}
-            held += [
-                lease
-                for lease in self._leases.held_by(unscoped(worker_id))
-                if lease.queue in queues
-            ]
-        missing = [lease.ref for lease in held if not lease.claim_id and lease.token not in listed]
-        return Reap(abandoned=missing) if missing else None
+            leases += [lease for lease in self._leases.held_by(plain_id) if lease.queue in queues]
+        # A lease with a claim ID came from a ClaimJobs call, so it belongs to no session.
+        return [
+            lease.ref
+            for lease in leases
+            if not lease.claim_id and lease.token not in running_tokens
+        ]
 
     def add_credit(self, peer: Peer, message: AddCredit) -> None:
         """Allow more jobs to be sent to a session's worker pools. Unknown pools are ignored."""

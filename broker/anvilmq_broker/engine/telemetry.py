@@ -493,16 +493,14 @@ class Telemetry:
             if job_state in (State.WAITING, State.DELAYED) and self._queues(queue) == queue:
                 jobs[queue, "backlog"] += number
         # Remember every queue seen so far, so that one whose backlog has drained is still reported,
-        # with a zero.
+        # with a zero. The queue is the first label of each key.
         self._charted.update(
             labels[0] for labels in (*jobs, *self._wait.samples, *self._run.samples)
         )
+        count_names = ("added", "completed", "failed", "failed_attempts", "backlog")
         return {
             queue: [
-                *(
-                    jobs[queue, change]
-                    for change in ("added", "completed", "failed", "failed_attempts", "backlog")
-                ),
+                *(jobs[queue, name] for name in count_names),
                 *self._history_wait.counts((queue,)),
                 *self._history_run.counts((queue,)),
             ]

@@ -195,13 +195,16 @@ def _handler(gateway: Gateway, intake: Intake, method: Method) -> Any:
     Every RPC is registered as client-streaming, which is the same on the wire. Otherwise gRPC would
     buffer the whole request before the handler could authenticate or delay it.
     """
-    path, lane = method.path, _LANES.get(method.label, Lane.OTHER)
+    path = method.path
+    lane = _LANES.get(method.label, Lane.OTHER)
     name = path.rpartition("/")[2]
-    is_query, read_only = name.startswith(_LARGE_RESPONSES), name.startswith(_READ_ONLY)
+    has_large_response = name.startswith(_LARGE_RESPONSES)
+    read_only = name.startswith(_READ_ONLY)
 
     async def unary(_requests: Requests, context: Context) -> bytes:
         wire = GrpcWire(context, intake, lane, read_only=read_only)
-        read = wire.read_query if is_query else wire.read_request
+        # `read_query` also reserves capacity for the response, and `on_response` releases it.
+        read = wire.read_query if has_large_response else wire.read_request
         try:
             wire.admit(long_lived=name in _LONG_POLLS)
             return wire.respond(
@@ -212,6 +215,7 @@ def _handler(gateway: Gateway, intake: Intake, method: Method) -> Any:
         except (Failure, Rejected) as error:
             await _abort(context, error)
         except Broken:
+            # The client has disconnected, so there is no response to send.
             raise asyncio.CancelledError from None
         finally:
             if wire.on_response is not None:

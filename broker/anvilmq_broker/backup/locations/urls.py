@@ -38,19 +38,23 @@ def open_location(url: str) -> Location:
 
 @contextmanager
 def selected_backup(source: str, on_progress: OnProgress) -> Iterator[tuple[Location, Manifest]]:
-    """Provide the backup that either of its files names, or the newest backup in a directory or S3 prefix.
+    """Yield the location and the manifest of the backup that `source` selects.
 
-    If the newest backup turns out to be unusable, the error names an intact one. That one is never
-    used in its place, because it would lose more jobs than the administrator expects.
+    `source` is a backup's .db or .json file, or a directory or S3 prefix, which selects its newest
+    backup. If the `with` block finds the newest backup unusable, the error suggests an intact one.
+    That one is never used automatically, because it would lose more jobs than expected.
     """
     parent, file_name = posixpath.split(source)
     name, extension = posixpath.splitext(file_name)
-    if extension in (".db", ".json") and parent != "s3:" and not Path(source).is_dir():
+    is_bucket = parent == "s3:"  # A bucket can have a name such as "backups.db".
+    is_backup_file = extension in (".db", ".json") and not is_bucket and not Path(source).is_dir()
+    if is_backup_file:
         location = open_location(parent)
         yield location, location.read_manifest(name)
         return
     location = open_location(source)
-    if not (backups := location.backups()):
+    backups = location.backups()
+    if not backups:
         raise BackupError(
             f"{source} contains no backups; check the location, or name a backup's .db file"
         )

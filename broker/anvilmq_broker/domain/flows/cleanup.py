@@ -27,42 +27,72 @@ DEFERRED = "CleanupDeferred"
 
 
 def spare(
-    jobs: Sequence[Job], parents: Mapping[int, int], target: int, owing: set[int]
+    jobs: Sequence[Job], parents: Mapping[int, int], target: int, flows_with_cleanup: set[int]
 ) -> tuple[set[int], set[int]]:
-    """Return the jobs that a cancellation leaves alone, and the nodes without a job that must wait for them.
+    """Decide which jobs a cancellation must not end at once, so that clean-up can run.
 
     Args:
         jobs: The jobs to cancel, parents first.
         parents: The parent of each job, by number.
         target: A job that was named in the request, and is cancelled even if it is a clean-up step.
-        owing: The numbers of the flows that have an unfinished clean-up step.
+        flows_with_cleanup: The numbers of the flows that have an unfinished clean-up step.
+
+    Returns:
+        Two sets of job numbers. The spared jobs are clean-up steps and their descendants, which
+        are not cancelled. The waiting nodes are cancelled, but finish only after their children.
     """
-    spared, waiting = set[int](), set[int]()
+    spared = set[int]()
     for job in jobs:
         is_spared_cleanup = job.graph_flags & CLEANUP and job.number != target
         if is_spared_cleanup or parents.get(job.number) in spared:
             spared.add(job.number)
-    for job in reversed(jobs):
-        # A caller does not wait for the graph that it called.
-        if (
-            not job.terminal
-            and not job.called
-            and (job.number in spared or (job.is_jobless and job.number in waiting))
-        ):
-            waiting.add(parents.get(job.number, 0))
-    waiting &= {job.number for job in jobs if job.is_jobless}
-    numbers = {job.number for job in jobs}
-    for job in jobs:
-        # Clean-up must not start while the items or steps of a node before it are still stopping.
-        parent = parents.get(job.number)
-        is_awaited = (
-            parent in waiting
-            if parent in numbers
-            else job.flow is not None and job.flow.number in owing
-        )
-        if is_awaited and job.is_jobless and job.pending > 1 and not job.called:
-            waiting.add(job.number)
+    waiting = _nodes_above_cleanup(jobs, parents, spared)
+    _add_nodes_that_delay_cleanup(waiting, jobs, parents, flows_with_cleanup)
     return spared, waiting - spared
+
+
+def _nodes_above_cleanup(
+    jobs: Sequence[Job], parents: Mapping[int, int], cleanup_jobs: set[int]
+) -> set[int]:
+    """Return the numbers of the ancestors that must wait for the unfinished `cleanup_jobs`.
+
+    Only *jobless* nodes wait. These are nodes that no worker runs, such as a graph or a loop.
+    `jobs` lists parents before their children.
+    """
+    ancestors = set[int]()
+    for job in reversed(jobs):
+        # A parent whose handler called this job does not wait for the job's clean-up.
+        if job.terminal or job.called:
+            continue
+        is_waiting_ancestor = job.is_jobless and job.number in ancestors
+        if job.number in cleanup_jobs or is_waiting_ancestor:
+            ancestors.add(parents.get(job.number, 0))
+    return ancestors & {job.number for job in jobs if job.is_jobless}
+
+
+def _add_nodes_that_delay_cleanup(
+    waiting: set[int], jobs: Sequence[Job], parents: Mapping[int, int], flows_with_cleanup: set[int]
+) -> None:
+    """Add to `waiting` the cancelled nodes whose children must stop before clean-up may start.
+
+    Only *jobless* nodes are added. These are nodes that no worker runs, such as a graph or a loop.
+
+    Args:
+        waiting: The numbers of the cancelled nodes that finish only after their children.
+        jobs: The jobs to cancel, parents first.
+    """
+    cancelled = {job.number for job in jobs}
+    for job in jobs:
+        parent = parents.get(job.number)
+        if parent in cancelled:
+            precedes_cleanup = parent in waiting
+        else:
+            precedes_cleanup = job.flow is not None and job.flow.number in flows_with_cleanup
+        # The `pending` count of a jobless node is one more than its unfinished children.
+        is_jobless_with_children = job.is_jobless and job.pending > 1
+        # A job that its parent's handler called does not delay clean-up.
+        if precedes_cleanup and is_jobless_with_children and not job.called:
+            waiting.add(job.number)
 
 
 def stop(

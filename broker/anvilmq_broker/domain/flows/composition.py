@@ -45,39 +45,40 @@ class Composer:
     def prepare(
         self, nodes: list[NewNode], prefix: str = "root", *, zone: str = "", storing: str = ""
     ) -> list[NewNode] | Rejection:
-        """Return the nodes with the caller's patterns on each template, and with a queue for those that have none.
+        """Check the templates that a flow's nodes run, and return the nodes ready to be stored.
+
+        Each call of a template records the queue patterns that the client is authorized for. A
+        graph without a queue takes that of the first template that it runs, and any other node
+        without a queue takes its parent's.
 
         Args:
-            prefix: The field that contains the nodes.
-            storing: The name of the template that these nodes define. Its runs record their own
-                callers.
+            prefix: The request field that contains the nodes, for error messages.
+            zone: The flow's time zone, which each call of a template also records.
+            storing: If the nodes define a template, its name. The patterns and the time zone are
+                then not recorded, because each run has its own.
         """
         if not any(node.step and node.step.template for node in nodes):
             return nodes
-        prepared, count = list(nodes), len(nodes) - 1
+        prepared = list(nodes)
+        node_count = len(nodes) - 1  # The root does not count.
         for index, (node, level) in enumerate(zip(nodes, flow.levels(nodes), strict=True)):
-            if node.step is None or (call := node.step.template) is None:
+            if node.step is None or node.step.template is None:
                 continue
             try:
-                spec, extent = self._visit(node, (storing,))
-                count += extent.nodes
-                _refuse_if(flow.check_growth(count, level + extent.levels, self._bounds))
+                spec, growth = self._visit(node, callers=(storing,))
+                node_count += growth.nodes
+                _refuse_if(flow.check_growth(node_count, level + growth.levels, self._bounds))
             except _Refused as error:
-                field, rejection = f"{flow.path(nodes, index, prefix)}.template", error.rejection
-                return replace(
-                    rejection,
-                    message=f"{field}: in step {node.key!r}, {rejection.message}",
-                    field=field,
-                )
+                field = f"{flow.path(nodes, index, prefix)}.template"
+                message = f"{field}: in step {node.key!r}, {error.rejection.message}"
+                return replace(error.rejection, message=message, field=field)
             if not storing:
-                prepared[index] = replace(
-                    node,
-                    step=replace(
-                        node.step, template=replace(call, allowed=self._allowed, zone=zone)
-                    ),
-                )
-            owner = index if node.parent < 0 else node.parent
-            prepared[owner] = _in_queue(prepared[owner], spec.nodes[0].job.queue)
+                call = replace(node.step.template, allowed=self._allowed, zone=zone)
+                prepared[index] = replace(node, step=replace(node.step, template=call))
+            is_root = node.parent < 0
+            graph_index = index if is_root else node.parent
+            template_queue = spec.nodes[0].job.queue
+            prepared[graph_index] = _in_queue(prepared[graph_index], template_queue)
         return [
             node if node.job.queue else _in_queue(node, prepared[node.parent].job.queue)
             for node in prepared

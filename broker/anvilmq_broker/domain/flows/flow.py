@@ -252,22 +252,26 @@ def build_tree(
         steps: The roots and steps of the flow's graphs, by number.
     """
     selected: list[int] = []
+    # A graph's root does not count toward the limit.
+    max_nodes = MAX_TREE_NODES + 1 if top in steps else MAX_TREE_NODES
 
-    def select(number: int, depth: int) -> None:
+    def select(number: int, levels_left: int) -> None:
+        """Add a job to `selected`, followed by the descendants that the query may return."""
         selected.append(number)
-        for child, queue in children.get(number, ())[: query.max_children] if depth > 1 else ():
-            has_room = len(selected) < MAX_TREE_NODES + (top in steps)
-            if has_room and queue_scope.allowed(queue, query.allowed):
-                select(child, depth - 1)
+        if levels_left <= 1:
+            return
+        for child, queue in children.get(number, ())[: query.max_children]:
+            if len(selected) < max_nodes and queue_scope.allowed(queue, query.allowed):
+                select(child, levels_left - 1)
 
     select(top, query.depth)
     trees: dict[int, FlowTree] = {}
+    # Build from the bottom up, so that each job's subtrees already exist.
     for record in reversed(load(selected)):
-        below = children.get(record.number, ())
-        subtrees = [trees[child] for child, _ in below if child in trees]
-        trees[record.number] = FlowTree(
-            record, subtrees, len(subtrees) < len(below), steps.get(record.number)
-        )
+        all_children = children.get(record.number, ())
+        subtrees = [trees[child] for child, _ in all_children if child in trees]
+        omits_children = len(subtrees) < len(all_children)
+        trees[record.number] = FlowTree(record, subtrees, omits_children, steps.get(record.number))
     return trees[top]
 
 

@@ -204,6 +204,7 @@ def _unknown_step(name: str, names: Collection[str]) -> str:
 
 
 def _check_options(node: NewNode) -> None:
+    """Raise _Invalid if a step's job options, condition or loop settings are invalid."""
     step = step_of(node)
     for field, text in references.string_fields(node.job):
         if grammar.is_mentioned(text):
@@ -211,8 +212,9 @@ def _check_options(node: NewNode) -> None:
                 f"job.{field}",
                 "results and items cannot be used here; pass the value in the job's data",
             )
-    for path, comparison in step.when.comparisons.items() if step.when else ():
-        _check_comparison(comparison, path)
+    if step.when:
+        for path, comparison in step.when.comparisons.items():
+            _check_comparison(comparison, path)
     if step.kind is StepKind.FOR_EACH:
         is_array = step.for_each.lstrip().startswith(b"[")
         if not is_array and not substitution.is_placeholder(step.for_each):

@@ -117,18 +117,18 @@ def bind(
         return rejection
     bound: dict[str, Any] = {}
     for parameter in parameters:
-        # Check defaults again, because one that decoded when it was stored can hit the recursion
-        # limit here.
-        value = (
-            given[parameter.name]
-            if parameter.name in given
-            else _decode(parameter.default_json or "")
-        )
+        if parameter.name in given:
+            value = given[parameter.name]
+        else:
+            # `check_names` has ensured that there is a default. It is validated again below,
+            # because a default that decoded when it was stored can hit the recursion limit here.
+            value = _decode(parameter.default_json or "")
         if not _has_type(parameter, value):
-            is_too_large = parameter.type == _INTEGER and type(value) is int
-            remedy = (
-                f", which must be between -{MAX_INTEGER} and {MAX_INTEGER}" if is_too_large else ""
-            )
+            # An int fails the type check of an integer parameter only if it is out of range.
+            is_out_of_range = parameter.type == _INTEGER and type(value) is int
+            remedy = ""
+            if is_out_of_range:
+                remedy = f", which must be between -{MAX_INTEGER} and {MAX_INTEGER}"
             expected = _type(parameter).name
             return _invalid_value(
                 field, parameter.name, f"must be {expected}{remedy}", expected=expected
@@ -142,17 +142,18 @@ def bind(
 
 
 def defaults_used(parameters: Sequence[Parameter], given_json: str) -> str:
-    """Return the defaults that apply to values that `bind` has accepted, as a JSON object."""
+    """Return a JSON object with the default of each parameter that `given_json` omits.
+
+    `given_json` must already have been validated by `bind`.
+    """
     defaults = {
-        one.name: msgspec.Raw(one.default_json)
-        for one in parameters
-        if one.default_json is not None
+        parameter.name: msgspec.Raw(parameter.default_json)
+        for parameter in parameters
+        if parameter.default_json is not None
     }
-    given = (
-        msgspec.json.decode(given_json, type=dict[str, msgspec.Raw])
-        if defaults and given_json
-        else {}
-    )
+    given: dict[str, msgspec.Raw] = {}
+    if defaults and given_json:
+        given = msgspec.json.decode(given_json, type=dict[str, msgspec.Raw])
     applied = {name: value for name, value in defaults.items() if name not in given}
     return msgspec.json.encode(applied).decode()
 

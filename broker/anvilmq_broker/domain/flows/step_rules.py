@@ -145,10 +145,11 @@ def skip_for_dependencies(
 
 
 def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Outcome | None:
-    """Return a step whose missing result leaves a condition undecided.
+    """Return the first dependency without whose result `step`'s condition cannot be evaluated.
 
-    A job whose condition uses a skipped step belongs to the same branch, and is skipped with it. An
-    approval is not.
+    `missing` lists the dependencies that did not complete. The caller fails `step` if one is
+    returned, and otherwise skips it. A skipped dependency is normally ignored, so that `step` is
+    skipped together with it. It is not ignored if `step` is an approval.
     """
     documents = (
         document
@@ -159,14 +160,11 @@ def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Ou
         reference.step for reference in references.results_in(*documents) if not reference.optional
     }
     is_approval = step.kind is StepKind.SIGNAL
-    return next(
-        (
-            one
-            for one in missing
-            if one.name in needed and (is_approval or one.reason not in SKIPPED)
-        ),
-        None,
-    )
+    for dependency in missing:
+        is_ignored = dependency.reason in SKIPPED and not is_approval
+        if dependency.name in needed and not is_ignored:
+            return dependency
+    return None
 
 
 def check_inputs(job: Job, used: Sequence[Outcome], now_ms: int) -> Change | None:
@@ -238,14 +236,26 @@ def _unmet_list(when: Condition, sources: Mapping[str, Source], *, is_approval: 
 
 
 def missing_result_warning(name: str, when: Condition, sources: Mapping[str, Source]) -> str:
-    """Describe a condition that compares the null of a step without a result, unless it lists null."""
-    lists = [one for one in when.comparisons.values() if one.options]
-    guarded = {
-        one.value for one in lists if any(option.strip() == "null" for option in one.options)
+    """Return a warning if step `name`'s condition uses a step that returned no result, or else "".
+
+    A missing result is compared as null. Only comparisons with a list of options are checked. A
+    value causes no warning if one of its lists includes null, because the author then expects it.
+    `sources` has the results by step name.
+    """
+    comparisons = [comparison for comparison in when.comparisons.values() if comparison.options]
+    nullable_values = {
+        comparison.value
+        for comparison in comparisons
+        if any(option.strip() == "null" for option in comparison.options)
     }
-    unguarded = (one.value for one in lists if one.value not in guarded)
-    for reference in references.results_in(*unguarded):
-        if reference.step in sources and not sources[reference.step].stored[0]:
+    other_values = (
+        comparison.value for comparison in comparisons if comparison.value not in nullable_values
+    )
+    for reference in references.results_in(*other_values):
+        if reference.step not in sources:
+            continue
+        result, _ = sources[reference.step].stored
+        if not result:
             return (
                 f"the condition of step {name!r} compared null, because step {reference.step!r} returned no result; "
                 "a pod must write its result to /dev/termination-log, or set resultFrom to use its output"
@@ -427,32 +437,44 @@ def lost_cause(source: Source) -> str:
 def root_result(
     last_steps: Sequence[Outcome], sources: Mapping[str, Source], *, is_step: bool
 ) -> tuple[bytes, str]:
-    """Return a graph's result and its content type. It omits results that are not JSON.
+    """Combine the results of a graph's last steps into a JSON object, keyed by step name.
+
+    Return the object and its content type. Results that are not JSON or are too large are omitted.
+    A result is *lost* if a worker could not deliver all of it.
 
     Args:
-        sources: The results of those of `last_steps` that fit.
-        is_step: Whether other steps can refer to parts of the result. It then records the parts
-            that are lost or too large. Any other result is read whole, so one lost part makes it
-            unavailable.
+        sources: The results by step name. A result that exceeds the size limit is absent.
+        is_step: Whether the graph is a step of another graph. If so, the content type lists the
+            lost and oversized parts, and other steps can still use the rest. If not, one lost part
+            makes the whole result unavailable.
     """
-    results, omitted = dict[str, msgspec.Raw](), dict[str, str]()
-    for name in (step.name for step in last_steps):
+    results: dict[str, msgspec.Raw] = {}
+    omitted: dict[str, str] = {}  # The reason why each part is missing, by its path.
+    for step in last_steps:
+        name = step.name
         subject = f"{_STEP_OMITTED}{name!r}"
-        if (source := sources.get(name)) is None:
+        source = sources.get(name)
+        if source is None:
             remedy = "set its template's result to the parts that you need"
             omitted[name] = (
                 f"{subject} does not fit in the limit of {MAX_RESULT_BYTES} bytes; {remedy}"
             )
-        elif (cause := lost_cause(source)) and not is_step:
-            return unavailable(f"{cause} (in step {name!r})")
-        elif source.is_json:
+            continue
+        why_lost = lost_cause(source)
+        if why_lost and not is_step:
+            return unavailable(f"{why_lost} (in step {name!r})")
+        if source.is_json:
             results[name] = msgspec.Raw(source.text)
+            # The step's own result may have missing parts.
             omitted |= _omitted_below(name, source)
-        elif cause:
-            omitted[name] = truncate_message(f"{cause} (in step {name!r})")
+        elif why_lost:
+            omitted[name] = truncate_message(f"{why_lost} (in step {name!r})")
         elif _unavailable_cause(source).startswith(_ITEMS_TOO_LARGE):
+            # The step is a loop, and the results of its items are too large to combine.
             omitted[name] = f"{subject} {source.problem()}"
-    return msgspec.json.encode(results), references.incomplete_type(omitted) if is_step else ""
+    result = msgspec.json.encode(results)
+    content_type = references.incomplete_type(omitted) if is_step else ""
+    return result, content_type
 
 
 def _omitted_below(field: str | int, source: Source) -> dict[str, str]:
@@ -460,7 +482,10 @@ def _omitted_below(field: str | int, source: Source) -> dict[str, str]:
 
 
 def check_result_inputs(used: Sequence[Reference], steps: Sequence[Outcome]) -> str:
-    """Return why the result that a graph declares cannot be built from its steps, or an empty string."""
+    """Return why a graph's declared result cannot be built, or an empty string if it can.
+
+    `used` has the declaration's references to steps, such as `$(steps.build.result)`.
+    """
     required = {
         reference.step
         for reference in used
@@ -469,13 +494,11 @@ def check_result_inputs(used: Sequence[Reference], steps: Sequence[Outcome]) -> 
     incomplete = (step for step in steps if step.name in required and not step.completed)
     if missing := next(incomplete, None):
         return f"step {missing.name!r} {missing.verb}; write '$(steps.{missing.name}.result?)' to get null instead"
-    sources = {reference.source for reference in used}
-    size = sum(step.result_bytes for step in steps if step.name in sources)
-    return (
-        f"its inputs total {size} bytes, but the limit is {MAX_INPUT_BYTES}"
-        if size > MAX_INPUT_BYTES
-        else ""
-    )
+    used_names = {reference.source for reference in used}
+    size = sum(step.result_bytes for step in steps if step.name in used_names)
+    if size > MAX_INPUT_BYTES:
+        return f"its inputs total {size} bytes, but the limit is {MAX_INPUT_BYTES}"
+    return ""
 
 
 def array_bytes(items: Sequence[Outcome]) -> int:

@@ -113,34 +113,41 @@ def check(spec: TemplateSpec, bounds: limits.Limits) -> Rejection | None:
         return rejection
     if len(_canonical(spec)) > MAX_BYTES:
         return _too_large("template", "the template", "reduce its job data")
-    if spec.nodes[0].job.key:
-        field = (
-            "root.job.idempotency_key"
-            if spec.nodes[0].step is None
-            else "root.graph.idempotency_key"
-        )
+    root = spec.nodes[0]
+    is_graph = root.step is not None
+    if root.job.key:
+        field = "root.graph.idempotency_key" if is_graph else "root.job.idempotency_key"
         return invalid(field, "must not be set, because the root job uses run_key as its key")
-    known = [f"params.{parameter.name}" for parameter in spec.parameters]
-    known += (
+    placeholders = _parameter_placeholders(spec)
+    concurrency_key = spec.concurrency.key if spec.concurrency else ""
+    try:
+        substitution.check(concurrency_key, placeholders)
+    except SubstitutionError as error:
+        return invalid("concurrency.key", str(error))
+    if is_graph:
+        rejection = graph.check(spec.nodes, placeholders, "root")
+        if rejection is not None:
+            return replace(rejection, reason="TEMPLATE_INVALID")
+    for index, node in enumerate(spec.nodes):
+        # Leave out the payload of a graph's step, because `graph.check` has validated it.
+        job = node.job if node.step is None else replace(node.job, data=b"")
+        for field, problem in _problems(job, placeholders):
+            return invalid(f"{path_by_key(spec.nodes, index)}.job.{field}", problem)
+    return None
+
+
+def _parameter_placeholders(spec: TemplateSpec) -> list[str]:
+    """Return the placeholder names that refer to a template's parameters.
+
+    An object or array parameter also gets `params.NAME.FIELD`, which stands for any of its fields.
+    """
+    names = [f"params.{parameter.name}" for parameter in spec.parameters]
+    field_names = [
         f"params.{parameter.name}.FIELD"
         for parameter in spec.parameters
         if parameters.has_fields(parameter)
-    )
-    try:
-        substitution.check(spec.concurrency.key if spec.concurrency else "", known)
-    except SubstitutionError as error:
-        return invalid("concurrency.key", str(error))
-    if (
-        spec.nodes[0].step is not None
-        and (rejection := graph.check(spec.nodes, known, "root")) is not None
-    ):
-        return replace(rejection, reason="TEMPLATE_INVALID")
-    for index, node in enumerate(spec.nodes):
-        # `graph.check` has validated the payloads of steps.
-        job = node.job if node.step is None else replace(node.job, data=b"")
-        for field, problem in _problems(job, known):
-            return invalid(f"{path_by_key(spec.nodes, index)}.job.{field}", problem)
-    return None
+    ]
+    return names + field_names
 
 
 def unused_parameters(spec: TemplateSpec) -> list[str]:
@@ -190,13 +197,17 @@ def path_by_key(nodes: Sequence[NewNode], index: int) -> str:
 
 
 def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Upserted | Rejection:
-    """Create or update a template, with the same ownership and idempotency rules as a scheduler (rule 6.7)."""
-    # A template that an earlier release accepted can be applied again, and carries a warning
-    # instead.
+    """Create or update a template (rule 6.7).
+
+    The owner is the Kubernetes resource that manages the template, if any. A command from an older
+    generation of that resource changes nothing. `stored` is None if the template does not exist.
+    """
+    # Reject conditions that can never match, but only in a new or edited template. An unchanged
+    # template that an earlier release accepted must still apply.
     if not _is_same_source(stored, command):
-        impossible = next(conditions.impossible(command.spec), None)
-        if impossible:
-            return impossible
+        impossible_condition = next(conditions.impossible(command.spec), None)
+        if impossible_condition:
+            return impossible_condition
     if stored is None:
         created = Template(
             command.name, command.spec, content_hash(command.spec), now_ms, now_ms, command.owner
@@ -209,14 +220,18 @@ def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Ups
         return rejection
     if ownership.is_stale(stored.owner, command.owner):
         return Upserted(UpsertOutcome.STALE_GENERATION, stored)
-    after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
+    with_owner = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
     if command.spec != stored.spec:
         changed = replace(
-            after, spec=command.spec, content_hash=content_hash(command.spec), updated_ms=now_ms
+            with_owner,
+            spec=command.spec,
+            content_hash=content_hash(command.spec),
+            updated_ms=now_ms,
         )
         return Upserted(UpsertOutcome.UPDATED, changed)
-    adopted = stored.owner is None and after.owner is not None
-    return Upserted(UpsertOutcome.UPDATED if adopted else UpsertOutcome.UNCHANGED, after)
+    is_adopted = stored.owner is None and with_owner.owner is not None
+    outcome = UpsertOutcome.UPDATED if is_adopted else UpsertOutcome.UNCHANGED
+    return Upserted(outcome, with_owner)
 
 
 def _is_same_source(stored: Template | None, command: UpsertTemplate) -> bool:

@@ -226,26 +226,39 @@ def before_deadlines(stored: Iterable[Checkpoint], now_ms: int) -> int:
 def fail_try(
     stored: Checkpoint | None, item: NewStep, policy: backoff.Backoff, spread: float, now_ms: int
 ) -> Checkpoint:
-    """Record a failed try of a step, and start its backoff unless it was the last (rule 10.7)."""
-    if stored is not None and stored.status is Status.FAILED:
-        return stored
-    if stored is not None and stored.details.tries >= item.details.tries:
-        return stored
-    error, started_at_ms = item.details.error or ErrorInfo(), now_ms - item.details.duration_ms
-    failed = FailedTry(
-        started_at_ms, now_ms, ErrorInfo(error.type, error.message[:_EARLIER_MESSAGE_CHARS])
+    """Return a step's checkpoint with one more failed try recorded (rule 10.7).
+
+    The step then waits for its backoff, unless this was its last try.
+
+    Args:
+        stored: The checkpoint of the step's earlier failures, if any.
+        item: The worker's report of this try.
+        policy: The backoff to use if the step has none of its own.
+        spread: The random number for the backoff's jitter.
+    """
+    if stored is not None:
+        has_failed_for_good = stored.status is Status.FAILED
+        is_repeated_report = stored.details.tries >= item.details.tries
+        if has_failed_for_good or is_repeated_report:
+            return stored
+    error = item.details.error or ErrorInfo()
+    started_at_ms = now_ms - item.details.duration_ms
+    short_error = ErrorInfo(error.type, error.message[:_EARLIER_MESSAGE_CHARS])
+    this_try = FailedTry(started_at_ms, now_ms, short_error)
+    earlier_tries = stored.details.failed_tries if stored else ()
+    recent_tries = (*earlier_tries, this_try)[-_TRIES_KEPT:]
+    details = replace(item.details, duration_ms=0, ended_at_ms=now_ms, failed_tries=recent_tries)
+    is_last_try = item.status is Status.FAILED
+    if is_last_try:
+        status = Status.FAILED
+        due_at_ms = 0
+    else:
+        status = Status.PENDING
+        due_at_ms = now_ms + backoff.next_delay_ms(item.backoff or policy, details.tries, spread)
+    checkpoint = stored or Checkpoint(Kind.STEP_FAILURE, item.name, at_ms=started_at_ms)
+    return replace(
+        checkpoint, status=status, due_at_ms=due_at_ms, value=item.value, details=details
     )
-    tries = (*(stored.details.failed_tries if stored else ()), failed)[-_TRIES_KEPT:]
-    details = replace(item.details, duration_ms=0, ended_at_ms=now_ms, failed_tries=tries)
-    is_last = item.status is Status.FAILED
-    due_at_ms = (
-        0
-        if is_last
-        else now_ms + backoff.next_delay_ms(item.backoff or policy, details.tries, spread)
-    )
-    first = stored or Checkpoint(Kind.STEP_FAILURE, item.name, at_ms=started_at_ms)
-    status = Status.FAILED if is_last else Status.PENDING
-    return replace(first, status=status, due_at_ms=due_at_ms, value=item.value, details=details)
 
 
 def observe(stored: Checkpoint | None, item: NewStep, now_ms: int) -> Checkpoint:

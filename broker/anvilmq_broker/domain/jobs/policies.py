@@ -22,8 +22,8 @@ QUEUE_DEFAULT: Final = -1
 def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
     """Apply the job's options over the queue's options and the broker's defaults (rule 1.6).
 
-    `max_starts` is raised to `max_attempts` if necessary. The gateway rejects an explicit value
-    that is too low.
+    `patch` has the job's options. An option that is None or QUEUE_DEFAULT is inherited. The
+    result's `max_starts` is raised to `max_attempts` if it is lower.
     """
     if patch is None and queue is None:
         return DEFAULT
@@ -35,8 +35,8 @@ def merge(patch: PolicyPatch | None, queue: PolicyPatch | None) -> Policy:
         if (value := getattr(source, name)) is not None and value != QUEUE_DEFAULT
     }
     if patch is not None:
-        # An inherited count would delete the job before the retention time that it chose (rule
-        # 1.18).
+        # A job that sets a retention time (`retain_*`) does not inherit the queue's limit on the
+        # number of finished jobs (`keep_*`), which could delete it sooner (rule 1.18).
         if patch.retain_completed_ms is not None:
             values["keep_completed"] = patch.keep_completed
         if patch.retain_failed_ms is not None:

@@ -22,7 +22,11 @@ DEFAULT: Final = QueueControls()
 
 
 def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueControls | Rejection:
-    """Change individual settings. A queue that has an owner can only be paused and resumed."""
+    """Change the settings listed in `command.fields`, and pause or resume the queue if requested.
+
+    A queue that a manifest owns can only be paused and resumed manually. Its settings, and a pause
+    that the manifest declares, cannot be changed here.
+    """
     if command.if_revision and command.if_revision != current.revision:
         return rejections.queue_revision_mismatch(command.queue, current.revision)
     ends_declared_pause = command.paused is False and current.declared_pause_at_ms is not None
@@ -57,8 +61,8 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
     """Replace everything that a manifest declares. Manual pauses and temporary limits stay in effect."""
     if rejection := dead_letters.check(command.queue, command.settings):
         return rejection
-    # Adding a job creates its queue, so an existing queue needs `adopt` only if its settings would
-    # be lost.
+    # A manifest can take over a queue without `command.adopt` if no settings would be lost. This
+    # is common, because adding a job creates its queue with the default settings.
     adopt = command.adopt or current.settings in (DEFAULT.settings, command.settings)
     if command.owner and not current.owner and not adopt:
         return rejections.queue_has_settings(command.queue)
@@ -67,7 +71,10 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
     )
     if rejection:
         return replace(rejection, field="queue") if rejection.field else rejection
-    paused_at_ms = (current.declared_pause_at_ms or now_ms) if command.paused else None
+    paused_at_ms = None
+    if command.paused:
+        # A queue that the manifest has already paused keeps the time of that pause.
+        paused_at_ms = current.declared_pause_at_ms or now_ms
     return replace(
         _with_settings(current, command.settings),
         owner=command.owner,

@@ -43,21 +43,24 @@ def decide(
     `current` is the deduplication ID's unexpired reservation. `holder` is the job that holds it, if
     that job still exists.
     """
-    fresh = reserve(option, new, now_ms)
+    new_reservation = reserve(option, new, now_ms)
     if current is None:
-        return Decision(fresh)
+        return Decision(new_reservation)
     if option.mode is not current.mode or option.mode in (Mode.SIMPLE, Mode.THROTTLE):
         return Decision(current, duplicate=True)
-    # Never replace a job that has started or has children, because it may already have caused side
-    # effects.
-    untouched = holder if holder is not None and not holder.starts and holder.flow is None else None
+    # Never replace a job that has started or belongs to a flow, because it may already have caused
+    # side effects.
+    replaceable_holder = (
+        holder if holder is not None and not holder.starts and holder.flow is None else None
+    )
     if option.mode is Mode.DEBOUNCE:
-        # Never drop the add, because an earlier job cannot process its payload.
-        return Decision(
-            fresh, replaces=current.holder if untouched and not untouched.terminal else None
-        )
-    if untouched and current.pending is None:
-        return Decision(fresh, replaces=current.holder)
+        # The new job is added even if it replaces nothing, because no other job has its payload.
+        if replaceable_holder and not replaceable_holder.terminal:
+            return Decision(new_reservation, replaces=current.holder)
+        return Decision(new_reservation)
+    # In keep-last mode, the new job either replaces the holder or becomes its only successor.
+    if replaceable_holder and current.pending is None:
+        return Decision(new_reservation, replaces=current.holder)
     return Decision(replace(current, pending=new), replaces=current.pending)
 
 

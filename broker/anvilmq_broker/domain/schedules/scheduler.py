@@ -214,44 +214,48 @@ def skipped(scheduler: Scheduler, problem_reason: str = "", problem_message: str
 def _plan(
     scheduler: Scheduler, timing: schedule.Timing, first_ms: int, now_ms: int, serving_since_ms: int
 ) -> Plan:
-    last = _last_due(scheduler, timing, first_ms, now_ms)
-    if last is None:
-        # Either the tick is not due yet, or a time zone update removed it and it must be
-        # recalculated.
-        return Plan(
-            [],
-            scheduler
-            if _due_ms(scheduler, timing, first_ms) > now_ms
-            else _with_next_tick(scheduler, now_ms),
-        )
-    last_in_downtime = (
-        _last_due(scheduler, timing, first_ms, min(serving_since_ms - 1, now_ms))
-        if first_ms < serving_since_ms
-        else None
-    )
-    ticks, missed = (
-        ([], 0)
-        if last_in_downtime is None
-        else _catch_up(scheduler, timing, first_ms, last_in_downtime)
-    )
-    live = _ticks_between(
-        timing, first_ms - 1 if last_in_downtime is None else last_in_downtime, last, MAX_LIVE_RUNS
-    )
-    done = live[-1] if len(live) == MAX_LIVE_RUNS else last
-    ticks += live
+    """Return the ticks to fire now, and the scheduler advanced past the ticks that were handled.
+
+    `first_ms` is the earliest tick that has not been handled. `serving_since_ms` is the end of the
+    broker's last downtime.
+    """
+    last_due = _last_due(scheduler, timing, first_ms, now_ms)
+    if last_due is None:
+        if _due_ms(scheduler, timing, first_ms) > now_ms:
+            return Plan([], scheduler)
+        # The tick is no longer in the schedule, for example after a time zone update.
+        return Plan([], _with_next_tick(scheduler, now_ms))
+
+    last_in_downtime = None
+    if first_ms < serving_since_ms:
+        last_in_downtime = _last_due(scheduler, timing, first_ms, min(serving_since_ms - 1, now_ms))
+    ticks: list[int] = []
+    missed = 0
+    live_after_ms = first_ms - 1
+    if last_in_downtime is not None:
+        ticks, missed = _catch_up(scheduler, timing, first_ms, last_in_downtime)
+        live_after_ms = last_in_downtime
+
+    # Live ticks became due while the broker was running. Any beyond the maximum fire later.
+    live_ticks = _ticks_between(timing, live_after_ms, last_due, MAX_LIVE_RUNS)
+    last_handled = live_ticks[-1] if len(live_ticks) == MAX_LIVE_RUNS else last_due
+    ticks += live_ticks
+
     if deadline := scheduler.spec.starting_deadline_ms:
-        kept = [tick for tick in ticks if now_ms - _due_ms(scheduler, timing, tick) <= deadline]
-        ticks, missed = kept, missed + len(ticks) - len(kept)
-    limit = scheduler.spec.limit
-    if limit and len(ticks) > (remaining := max(limit - scheduler.run_count, 0)):
-        # Skipped ticks do not count toward the limit, so leave the remaining ticks for the next
-        # loop iteration.
-        ticks = ticks[:remaining]
-        done = ticks[-1] if ticks else done
-    return Plan(
-        ticks,
-        _with_next_tick(replace(scheduler, missed_count=scheduler.missed_count + missed), done),
-    )
+        in_time = [tick for tick in ticks if now_ms - _due_ms(scheduler, timing, tick) <= deadline]
+        missed += len(ticks) - len(in_time)
+        ticks = in_time
+
+    if run_limit := scheduler.spec.limit:
+        runs_left = max(run_limit - scheduler.run_count, 0)
+        if len(ticks) > runs_left:
+            # Leave the excess ticks for the next call instead of dropping them. They are still
+            # needed if an earlier tick is skipped, because that does not count as a run.
+            ticks = ticks[:runs_left]
+            if ticks:
+                last_handled = ticks[-1]
+    updated = replace(scheduler, missed_count=scheduler.missed_count + missed)
+    return Plan(ticks, _with_next_tick(updated, last_handled))
 
 
 def _last_due(

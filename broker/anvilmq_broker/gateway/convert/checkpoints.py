@@ -45,6 +45,7 @@ def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewSt
     """Parse the result of a step, or another outcome that a handler saves."""
     value, content_type = parse_value(message, limits.MAX_RESULT_BYTES)
     if message.replaces_payload:
+        # The value is the job's new payload, so it has no step name or other details.
         return NewStep(lease, "", value, replaces_payload=True)
     try:
         kind, status = Kind(message.kind or Kind.STEP), Status(message.status or Status.DONE)
@@ -53,7 +54,9 @@ def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewSt
             "kind", "kind and status must be values that this broker knows; upgrade the broker"
         ) from None
     is_failure = kind is Kind.STEP_FAILURE
-    if (status is Status.PENDING and not is_failure) or (is_failure and not message.tries):
+    is_wrongly_pending = status is Status.PENDING and not is_failure
+    lacks_tries = is_failure and not message.tries
+    if is_wrongly_pending or lacks_tries:
         raise invalid("status", "only a STEP_FAILURE can be PENDING, and it needs `tries`")
     details = Details(
         duration_ms=validate.duration(message.duration_ms, "duration_ms"),
@@ -66,8 +69,8 @@ def parse_step(message: worker_service_pb2.StepResult, lease: LeaseRef) -> NewSt
         required_after_turn=_parse_required(message),
     )
     backoff = parse_backoff(message.backoff) if message.HasField("backoff") else None
-    signal = message.signal and validate.name(message.signal, "signal")
-    message_id = message.message_id and validate.name(message.message_id, "message_id")
+    signal = validate.name(message.signal, "signal") if message.signal else ""
+    message_id = validate.name(message.message_id, "message_id") if message.message_id else ""
     name = validate.name(message.name)
     return NewStep(
         lease, name, value, content_type, kind, status, details, backoff, signal, message_id

@@ -66,14 +66,20 @@ def with_payload(job: Content, data: bytes) -> Content:
 
 @cache
 def _normalizer(field: FieldDescriptor) -> tuple[int, Callable[[Any], Any] | None]:
-    """Return a field's number and the function that normalizes its value, if any. Descriptor access is slow."""
+    """Return a protobuf field's number, and a function that puts its value in canonical form.
+
+    The function is None if the value needs no conversion. The result is cached, because reading a
+    descriptor is slow.
+    """
     is_message = field.type == FieldDescriptor.TYPE_MESSAGE
     if field.name in _NORMALIZERS:
         return field.number, _NORMALIZERS[field.name]
     if not is_repeated(field):
+        if not is_message:
+            return field.number, None
         # Stored digests were computed with each submessage wrapped in a tuple, so the wrapper must
         # stay.
-        return field.number, (lambda value: (canonical_content(value),)) if is_message else None
+        return field.number, lambda value: (canonical_content(value),)
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         return field.number, lambda value: sorted(value.items())
     if is_message:

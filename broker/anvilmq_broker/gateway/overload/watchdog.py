@@ -73,23 +73,38 @@ class Watchdog:
             signal.setitimer(signal.ITIMER_PROF, INTERVAL_CPU_S)
 
     def check(self, resident: int) -> None:
-        """Respond to a measurement of resident memory, excluding what is set aside for connections."""
+        """Record whether memory use is high, and shed load if it is high and still growing.
+
+        `resident` is the resident memory in bytes, excluding what is set aside for connections.
+        """
         usage = self._usage
-        high = resident > usage.request_bytes * HIGH - (
-            _HYSTERESIS_BYTES if usage.memory_is_high else 0
-        )
-        usage.memory_is_high = high
+        limit = usage.request_bytes
+        high_threshold = limit * HIGH
+        if usage.memory_is_high:
+            high_threshold -= _HYSTERESIS_BYTES
+        is_high = resident > high_threshold
+        usage.memory_is_high = is_high
         self._checks += 1
-        # Restart the count from time to time, to discard protocol overhead and the entries of
-        # closed connections.
-        is_baseline_due = not high and self._checks >= _CHECKS_PER_BASELINE
-        if is_baseline_due or len(usage.consumed) > 4 * usage.max_connections:
-            self._baseline, usage.consumed = Counter(sockets.bytes_received(self._port)), Counter()
-            usage.disconnected, self._checks = set(), 0
+        is_reset_due = not is_high and self._checks >= _CHECKS_PER_BASELINE
+        tracks_too_many_connections = len(usage.consumed) > 4 * usage.max_connections
+        if is_reset_due or tracks_too_many_connections:
+            self._reset_byte_counts()
         self._lowest_since_shed = min(resident, self._lowest_since_shed)
-        if high and resident > self._lowest_since_shed + _HYSTERESIS_BYTES:
+        is_growing = resident > self._lowest_since_shed + _HYSTERESIS_BYTES
+        if is_high and is_growing:
             self._lowest_since_shed = resident
-            self._shed(critical=resident > usage.request_bytes * CRITICAL)
+            self._shed(critical=resident > limit * CRITICAL)
+
+    def _reset_byte_counts(self) -> None:
+        """Restart the estimate of each connection's buffered bytes from zero.
+
+        The estimate is the bytes received since the baseline, minus the bytes consumed. Over time,
+        it accumulates protocol overhead and entries for closed connections.
+        """
+        self._baseline = Counter(sockets.bytes_received(self._port))
+        self._usage.consumed = Counter()
+        self._usage.disconnected = set()
+        self._checks = 0
 
     def _shed(self, *, critical: bool) -> None:
         """If too many bytes are buffered, close the connections that have the most."""

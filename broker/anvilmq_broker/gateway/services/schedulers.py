@@ -96,24 +96,17 @@ async def list_schedulers(
 async def _list_range(
     context: Context, query: ListSchedulers, selection: pb.ListSchedulersRequest.Range
 ) -> pb.ListSchedulersResponse:
-    """Sort the schedulers' names outside the engine, and load only the selected ones."""
+    """Return a sorted slice of the matching schedulers, together with their total number.
+
+    Only their names are loaded for sorting. The selected schedulers are then loaded one by one.
+    """
     skip = validate.number(selection.skip, "range.skip", 0, limits.MAX_INTEGER)
-    before_ms = selection.upcoming_before_at_ms
-    keys: list[tuple[int, str]] = []
-    while True:
-        page = await context.query(replace(query, ticks_only=True), SchedulerPage)
-        keys += [
-            (tick_ms if selection.by_next_tick else 0, name)
-            for name, tick_ms, is_waiting in page.ticks
-            if not before_ms or (0 < tick_ms < before_ms and not is_waiting)
-        ]
-        if not page.next:
-            break
-        query = replace(query, after=page.next)
-    response, size = pb.ListSchedulersResponse(total=len(keys)), 0
-    for _, name in sorted(keys, reverse=selection.descending)[skip : skip + query.limit]:
-        # A name sorts first among those that start with it. The scheduler may have been deleted or
-        # moved by now.
+    names = await _sorted_names(context, query, selection)
+    response = pb.ListSchedulersResponse(total=len(names))
+    size = 0
+    for name in names[skip : skip + query.limit]:
+        # An exact match is the first result of a search by prefix. If the scheduler has been
+        # deleted or no longer matches the query, the result can be another one, which is ignored.
         page = await context.query(
             replace(query, name_prefix=name, after="", limit=1), SchedulerPage
         )
@@ -123,6 +116,31 @@ async def _list_range(
         if size > limits.MAX_FRAME_BYTES:
             break
     return response
+
+
+async def _sorted_names(
+    context: Context, query: ListSchedulers, selection: pb.ListSchedulersRequest.Range
+) -> list[str]:
+    """Return the names of all matching schedulers, sorted by name or by the time of the next run.
+
+    If `selection.upcoming_before_at_ms` is set, a scheduler matches only if its next run is before
+    that time and its last run is not still waiting to start.
+    """
+    before_ms = selection.upcoming_before_at_ms
+    sort_keys: list[tuple[int, str]] = []
+    while True:
+        page = await context.query(replace(query, ticks_only=True), SchedulerPage)
+        for name, next_run_ms, is_last_run_waiting in page.ticks:
+            # `next_run_ms` is 0 if there is no next run.
+            is_upcoming = 0 < next_run_ms < before_ms and not is_last_run_waiting
+            if before_ms and not is_upcoming:
+                continue
+            sort_time = next_run_ms if selection.by_next_tick else 0
+            sort_keys.append((sort_time, name))
+        if not page.next:
+            break
+        query = replace(query, after=page.next)
+    return [name for _, name in sorted(sort_keys, reverse=selection.descending)]
 
 
 async def delete_scheduler(

@@ -312,7 +312,12 @@ def _undeliver(context: Context, deliveries: list[Delivery]) -> None:
 
 
 async def _sessions_to_drain(context: Context, call: Call, worker_id: str) -> list[str]:
-    """Find the sessions with this worker ID that the caller may drain. Return their IDs, including identity tags."""
+    """Return the full IDs of the workers with this ID that have a session the caller may drain.
+
+    Several clients can use the same worker ID, so a full ID also has a tag for the client's
+    identity. The caller must be authorized for all of a worker's queues. If authorization fails
+    for some worker and there is no other to drain, this raises an error.
+    """
     sessions: list[str] = []
     denied: list[str] = []
     async for worker in _all_workers(context):

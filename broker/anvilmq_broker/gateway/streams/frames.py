@@ -121,8 +121,11 @@ class FrameBuffer:
             frame.opened.CopyFrom(self._opened)
             self._opened = None
             return frame.SerializeToString(), []
-        remaining = self._take_saved(frame, self._take_settled(frame, self.max_bytes))
-        sent = self._take_deliveries(self._take_reported(frame, remaining), frame)
+        # Each call moves one kind of message into the frame.
+        bytes_left = self._take_settled(frame, self.max_bytes)
+        bytes_left = self._take_saved(frame, bytes_left)
+        bytes_left = self._take_reported(frame, bytes_left)
+        sent = self._take_deliveries(bytes_left, frame)
         if self._renewed:
             frame.renewed.CopyFrom(self._renewed.popleft())
         if not self._deliveries and not self._settled:
@@ -134,7 +137,8 @@ class FrameBuffer:
                 )
             self._take_control_messages(frame)
             if self._setbacks and not frame.ListFields():
-                # A job with its payload and attempts can fill a whole frame.
+                # A setback is a job that the broker failed, or requeued after a stall. It is sent
+                # only in an otherwise empty frame, because its payload and attempts can fill one.
                 job = self._setbacks.popleft()
                 self.backlog_bytes -= job.ByteSize()
                 if job.state == types_pb2.JOB_STATE_FAILED:

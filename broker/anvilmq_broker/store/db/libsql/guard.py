@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-_PATH_AT: Final = {
+_PATH_ARGUMENT_POSITIONS: Final = {
     "open": (0,),
     "sqlite3.connect": (0,),
     "os.remove": (0,),
@@ -39,7 +39,8 @@ def install(data_dir: Path) -> None:
     protected_prefix = os.path.realpath(data_dir / "db") + os.sep
 
     def watch(event: str, args: tuple[object, ...]) -> None:
-        positions = _PATH_AT.get(event)
+        """Raise ForbiddenAccess if an audit event names a path in the protected directory."""
+        positions = _PATH_ARGUMENT_POSITIONS.get(event)
         if positions is None or _suspended.get():
             return
         for position in positions:

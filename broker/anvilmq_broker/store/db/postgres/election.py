@@ -128,33 +128,47 @@ class Election:
         """
         with suppress(Busy):
             self._read_records()
-        eligible = self._version <= self._supported_version and not self._is_superseded()
-        # The result is NULL if the schema does not exist, which the store reports when it starts.
-        if (
-            eligible
-            and self._value(f"SELECT pg_try_advisory_lock({LOCK_CLASS}, {_SCHEMA}::integer)")
-            is not False
-        ):
-            # A restore may have replaced the schema, and so changed the key of the lock, since
-            # `join`.
-            self._db.execute(f"RESET lock_timeout; {_TAKE_CANDIDATE_LOCK}")
+        # A candidate stands back while a newer replica has asked to become the leader.
+        may_lead = self._version <= self._supported_version and not self._is_superseded()
+        if may_lead and self._try_lock():
             return True
         holder = self._find_holder()
-        self.replication_stalled = bool(holder and holder.replication_stalled)
-        self.blocking_lock = (
-            self._describe_lock(holder.pid) if holder and holder.waiting_for_lock else ""
-        )
-        self.cannot_evict = bool(holder and self._candidate.host and not holder.can_evict)
+        self._record_holder_problems(holder)
         if self.leader is None or not self._candidate.is_compatible(self.leader.candidate):
             migrations.check_version(self._version, self._supported_version)
-        if eligible and self.awaits_handover:
+        if not may_lead:
+            return False
+        if self.awaits_handover:
+            # Ask the older leader to step down.
             with suppress(Busy):
-                self._db.write_meta(
-                    "handover", _HandoverRequest(self._candidate, self._now_ms() + _HANDOVER_TTL_MS)
-                )
-        if eligible and holder is not None and holder.can_evict and self._candidate.host:
+                request = _HandoverRequest(self._candidate, self._now_ms() + _HANDOVER_TTL_MS)
+                self._db.write_meta("handover", request)
+        # A candidate without a host is a standalone broker, which never evicts a leader.
+        if holder is not None and holder.can_evict and self._candidate.host:
             self._evict_if_silent(holder)
         return False
+
+    def _try_lock(self) -> bool:
+        """Try to take the schema's lock, and return False if another session holds it."""
+        # The result is NULL if the schema does not exist. That counts as success, so that the store
+        # starts and reports the problem.
+        acquired = self._value(f"SELECT pg_try_advisory_lock({LOCK_CLASS}, {_SCHEMA}::integer)")
+        if acquired is False:
+            return False
+        # `join` took a second, shared lock that identifies this session as an engine. Take it
+        # again, because a restore may have replaced the schema and so changed that lock's key.
+        self._db.execute(f"RESET lock_timeout; {_TAKE_CANDIDATE_LOCK}")
+        return True
+
+    def _record_holder_problems(self, holder: _Session | None) -> None:
+        """Record whether the session that holds the lock is stuck, or cannot be evicted."""
+        self.replication_stalled = bool(holder and holder.replication_stalled)
+        if holder and holder.waiting_for_lock:
+            self.blocking_lock = self._describe_lock(holder.pid)
+        else:
+            self.blocking_lock = ""
+        # A candidate without a host is a standalone broker, which never needs to evict a leader.
+        self.cannot_evict = bool(holder and self._candidate.host and not holder.can_evict)
 
     @property
     def awaits_handover(self) -> bool:

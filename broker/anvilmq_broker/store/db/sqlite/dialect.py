@@ -72,15 +72,17 @@ def render(statement: Statement) -> Rendered:
 def render_insert(
     table: Table, shared: tuple[str, ...], like_key: tuple[str, ...], others: tuple[str, ...]
 ) -> str:
-    """Generate an INSERT. The tables are STRICT, so they convert the floats and strings that stand for integers.
+    """Generate an INSERT whose rows are bound as one JSON document and read with `json_each`.
 
-    The parameters are the shared values, the concatenated blobs of each other blob column, and the
-    rows as JSON. The rows are a list of keys if there are no other columns. Otherwise they map each
-    key to the other values.
+    The parameters are the shared values, the concatenated blobs of each blob column in `others`,
+    and the JSON document. Without `others`, the document is a list of keys. Otherwise it maps each
+    key to its one other value, or to an array of them. The tables are STRICT, so they convert the
+    floats and strings that stand for integers.
 
     Args:
         shared: The columns that have the same value in every row.
-        like_key: The table's key, and the columns that equal it.
+        like_key: The table's key, and the columns that equal it. If this is empty, the statement
+            inserts a single row of shared values.
         others: The remaining columns.
     """
     names = ", ".join(table.columns[name].name for name in (*shared, *like_key, *others))
@@ -89,17 +91,20 @@ def render_insert(
         "CAST(? AS INTEGER)" if like_key and table.columns[name].type == "int" else "?"
         for name in shared
     ]
-    values += ["key" if others else "value"] * len(like_key)
+    row_key = "key" if others else "value"  # The column of `json_each` that has the row's key.
+    values += [row_key] * len(like_key)
     for index, name in enumerate(others):
         value = "value" if len(others) == 1 else f"(value ->> {index})"
-        is_blob = table.columns[name].type == "blob"
-        values.append(
-            f"substr(?, {value} >> {LENGTH_BITS}, {value} & {(1 << LENGTH_BITS) - 1})"
-            if is_blob
-            else value
-        )
+        if table.columns[name].type == "blob":
+            # The JSON has an integer that packs the blob's position in the concatenated parameter
+            # (high bits) and its length (low bits).
+            length_mask = (1 << LENGTH_BITS) - 1
+            values.append(f"substr(?, {value} >> {LENGTH_BITS}, {value} & {length_mask})")
+        else:
+            values.append(value)
     if not like_key:
         return f"INSERT INTO {table.name} ({names}) VALUES ({', '.join(values)})"  # noqa: S608
+    # LIMIT -1 prevents query flattening, which would serialize a wide row again for every field.
     source = "(SELECT key, value FROM json_each(?) LIMIT -1)" if len(others) > 2 else _NARROW
     return f"INSERT INTO {table.name} ({names}) SELECT {', '.join(values)} FROM {source}"  # noqa: S608
 

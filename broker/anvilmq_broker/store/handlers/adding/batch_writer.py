@@ -69,8 +69,10 @@ class AddJobsWriter(JobWriter):
         """Load the producer responses, receipts and custom IDs that the commands need, with one statement each."""
         db = self._tx.db
         producer_ids = {command.producer_id for command in group if command.producer_id}
-        if unknown := [name for name in producer_ids if self._tx.cached_response(name) is None]:
-            names = sorted({*unknown, *map(unscoped, unknown)})
+        uncached = [name for name in producer_ids if self._tx.cached_response(name) is None]
+        if uncached:
+            # A response may be stored under the ID without its client's identity (`unscoped`).
+            names = sorted({*uncached, *map(unscoped, uncached)})
             for producer, seq, response in db.run_each("get_producers", names):
                 self._responses[producer] = (seq, _unpack_response(response))
         keyed = [new for command in group for new in command.jobs if new.key or new.custom_id]
@@ -111,13 +113,14 @@ class AddJobsWriter(JobWriter):
         Call this before deduplication and the size limit, so that a retried call cannot replace a
         newer job, extend a debounce window, or fail because its own job filled the queue.
         """
-        if held := new.key and (siblings.receipts.get(receipt_key(new)) or self.find_receipt(new)):
-            ref = receipt.deduplicate(held, new)
-            return (
-                ref
-                if isinstance(ref, Rejection)
-                else Earlier(index, ref, self._state_of(ref), MatchedBy.RECEIPT)
-            )
+        # `siblings` has the earlier jobs of the same command, which are not stored yet.
+        if new.key:
+            key_receipt = siblings.receipts.get(receipt_key(new)) or self.find_receipt(new)
+            if key_receipt:
+                ref = receipt.deduplicate(key_receipt, new)
+                if isinstance(ref, Rejection):  # The key was used for a different request.
+                    return ref
+                return Earlier(index, ref, self._state_of(ref), MatchedBy.RECEIPT)
         if new.custom_id:
             match = siblings.ids.get((new.queue, new.custom_id)) or self.find_custom_id(new)
             if match:

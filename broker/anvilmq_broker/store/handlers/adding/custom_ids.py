@@ -25,7 +25,8 @@ class Match(NamedTuple):
 def load(tx: Transaction, jobs: Iterable[NewJob]) -> dict[Key, Match]:
     """Return the stored jobs that have the same custom IDs as these.
 
-    A finished job with no retention is only waiting to be pruned, so it gives up its ID instead.
+    A finished job with a retention time of zero is only waiting to be pruned. It is not returned,
+    and its custom ID is released for reuse.
     """
     keys = {
         (queue.id, new.custom_id)
@@ -37,6 +38,7 @@ def load(tx: Transaction, jobs: Iterable[NewJob]) -> dict[Key, Match]:
     rows = tx.db.run_rows("find_custom_ids", sorted(keys)) if keys else ()
     for queue_id, custom_id, number, created_ms, state, finished_at, prune_at in rows:
         if finished_at is not None and prune_at is None:
+            # The job has no retention time of its own, so its queue's applies.
             prune_at = finished_at + tx.rules(count_key(queue_id, state)).age_ms(state)
         if prune_at is not None and prune_at == finished_at:
             released.append(number)

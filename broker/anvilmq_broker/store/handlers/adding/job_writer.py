@@ -234,8 +234,14 @@ class JobWriter:
     ) -> bytes:
         """Give the jobs the next numbers, start or queue each one, and return their states.
 
-        `adjust` can change a job after the rules have created it. Such a job does not share its
-        shape with earlier calls.
+        Jobs with the same options share a *shape*, which applies the creation rules once and
+        buffers their rows. A job starts directly if a worker slot is free and no job is ahead of
+        it. The result has one byte per job.
+
+        Args:
+            tree: Each job's position in its flow, if the jobs form one.
+            adjust: Changes a job after the rules have created it. Such a job does not share its
+                shape with earlier calls.
         """
         tx, take, states = self._tx, self._take_slot, bytearray()
         first = JobRef(tx.staged.next_number, tx.now_ms)
@@ -256,6 +262,7 @@ class JobWriter:
                 origin is None,
                 adjust,
             )
+            # The variables set in this block carry over to the following jobs of the same shape.
             if key != previous:
                 previous = key
                 shape = self._shapes.get(key) or self._shapes.setdefault(

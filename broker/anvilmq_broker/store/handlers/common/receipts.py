@@ -50,7 +50,11 @@ def find_receipt(tx: Transaction, queue: str, name: str, key: str) -> receipt.Re
 
 
 def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Release the singleton keys of finished jobs, and set when their other idempotency keys expire (rule 2.1)."""
+    """Update the receipts (idempotency records) of jobs that have finished (rule 2.1).
+
+    A singleton key is held only while its job is unfinished, so it is released. Any other key gets
+    an expiry time.
+    """
     if singletons := [(*_key_of(tx, job), job.number) for job in jobs if job.key and job.singleton]:
         tx.db.run_rows("free_receipts", singletons)
     retained = [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]
@@ -59,12 +63,17 @@ def end_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
 
 
 def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Reacquire the singleton keys of retried jobs, and keep their other receipts from expiring."""
+    """Restore the receipts (idempotency records) of finished jobs that are being retried.
+
+    A singleton key was released when its job finished, so it is acquired again. Any other key
+    loses its expiry time.
+    """
     singletons = [
         (*_key_of(tx, job), job.number, job.created_ms) for job in jobs if job.key and job.singleton
     ]
     if singletons:
-        tx.db.run_rows("reacquire_keys", singletons, tx.now_ms, b"")
+        request_digest = b""  # A singleton key matches any request.
+        tx.db.run_rows("reacquire_keys", singletons, tx.now_ms, request_digest)
     retained = [(*_key_of(tx, job), job.number) for job in jobs if job.key and not job.singleton]
     if retained:
         tx.db.run_rows("clear_receipt_expiries", retained)

@@ -35,10 +35,10 @@ def release(tx: Transaction, command: ReleaseDeduplication) -> Applied:
 
 
 def release_ended(tx: Transaction) -> list[Effect]:
-    """Update the deduplication IDs of the jobs that a handler finished or deleted.
+    """Release the deduplication IDs of the jobs that the current command finished or deleted.
 
-    This runs after the handler, which could otherwise overwrite a pending job with a copy that it
-    loaded earlier.
+    If a pending job was waiting for an ID, it becomes the holder and is queued. This must run after
+    the command's handler, which could otherwise overwrite that job with an outdated copy.
     """
     ended, tx.staged.ended_deduplicated = tx.staged.ended_deduplicated, []
     keyed = [(_key_of(tx, job), job) for job in ended]
@@ -46,17 +46,18 @@ def release_ended(tx: Transaction) -> list[Effect]:
     changes: dict[Key, Reservation | None] = {}
     for key, job in keyed:
         current = changes.get(key, before.get(key))
-        if current is not None and (after := deduplication.without(current, job)) is not current:
+        if current is None:
+            continue
+        after = deduplication.without(current, job)  # None if the ID is now free.
+        if after is not current:
             changes[key] = after
     reservation_rows.save(tx.db, changes)
-    return _queue_pending(
-        tx,
-        [
-            new.holder.number
-            for key, new in changes.items()
-            if new and new.holder == before[key].pending
-        ],
-    )
+    promoted_jobs = [
+        reservation.holder.number
+        for key, reservation in changes.items()
+        if reservation and reservation.holder == before[key].pending
+    ]
+    return _queue_pending(tx, promoted_jobs)
 
 
 def conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
