@@ -90,18 +90,18 @@ def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[
     The handler has taken another path, so a retry of its whole flow must not run those calls again.
     """
     durable_numbers = [node.number for node in nodes if node.durable]
-    stored = checkpoint_rows.load(tx.db, durable_numbers, steps=False).values()
-    calls = (
-        call
-        for calls in stored
-        for call in calls
-        if call.status is Status.FAILED and not call.details.ended_job
-    )
-    handled = {call.child.number for call in calls if call.child}
-    tops = [job for job in jobs if job.number in handled]
-    handled.update(
-        node.number for top in tops if top.flow for node in subtrees.descendants(tx, top)
-    )
+    stored = checkpoint_rows.load(tx.db, durable_numbers, steps=False)
+    handled: set[int] = set()
+    for handler_checkpoints in stored.values():
+        for checkpoint in handler_checkpoints:
+            # A failure that did not end the handler's own job was caught.
+            was_caught = checkpoint.status is Status.FAILED and not checkpoint.details.ended_job
+            if was_caught and checkpoint.child:  # Only the checkpoint of a call has a child.
+                handled.add(checkpoint.child.number)
+    handled_calls = [job for job in jobs if job.number in handled]
+    for call in handled_calls:
+        if call.flow:
+            handled.update(node.number for node in subtrees.descendants(tx, call))
     return [job for job in jobs if job.number not in handled]
 
 

@@ -1,4 +1,9 @@
-"""Stores signals and messages, and wakes the jobs that wait for them (rules 10.4 and 10.9)."""
+"""Stores signals and messages, and wakes the jobs that wait for them (rules 10.4 and 10.9).
+
+Both are input for a durable handler. A signal has one value per name, whereas a name can receive
+many messages, each with its own ID. The input and the handler's waits for it are stored as
+checkpoints of the job.
+"""
 
 from __future__ import annotations
 
@@ -25,31 +30,26 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
-    """Store a message, or the first value of a signal. Repeating it changes nothing, even after the job has finished."""
+    """Store a signal or message for a job, and wake the job if it is waiting for that input.
+
+    Sending the same input again changes nothing, even after the job has finished. Sending different
+    content under the same signal name or message ID is rejected.
+    """
     stored = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
     inbox = [checkpoint for checkpoint in stored if checkpoint.kind in checkpoints.INBOX]
-    # Workers order input and timeouts by time, so input that arrives during a restore's hold is
-    # dated before them.
-    at_ms = (
-        checkpoints.before_deadlines(stored, tx.now_ms)
-        if tx.staged.restore_held_at_ms
-        else tx.now_ms
-    )
+    at_ms = _arrival_time_ms(tx, stored)
     sent = _to_checkpoint(command, at_ms, len(inbox))
-    # A wait for a message is over once it has consumed one, so it has no bearing on later messages.
-    accepting = (wait for wait in stored if checkpoints.accepts(wait, sent))
-    waits = [checkpoints.as_of(wait, at_ms) for wait in accepting]
+    matching_waits = (wait for wait in stored if checkpoints.accepts(wait, sent))
+    # `as_of` ends each wait whose timeout had passed when the input arrived.
+    waits = [checkpoints.as_of(wait, at_ms) for wait in matching_waits]
     state = view.reported_state(job, tx.now_ms)
-    late = not command.message_id and _all_timed_out(waits)
+    is_signal = not command.message_id
+    late = is_signal and _all_timed_out(waits)
     same_name = (other for other in inbox if (other.kind, other.name) == (sent.kind, sent.name))
     if earlier := next(same_name, None):
-        if (earlier.value, earlier.content_type, earlier.signal) == (
-            sent.value,
-            sent.content_type,
-            sent.signal,
-        ):
+        if _has_same_content(earlier, sent):
             return Applied(SentSignal(state, existing=True, late=late), [])
-        conflict = rejections.message_exists if command.message_id else rejections.signal_exists
+        conflict = rejections.signal_exists if is_signal else rejections.message_exists
         return Applied(conflict(job, sent.name), [])
     if job.terminal:
         return Applied(rejections.job_state(job, "unfinished jobs"), [])
@@ -58,24 +58,52 @@ def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
         return Applied(rejection, [])
     is_awaited = any(map(checkpoints.is_awaited, waits))
     effects = suspensions.wake(tx, [job]) if is_awaited else []
-    # A timeout is stored together with a late signal, so that a clock that is set back cannot
-    # reverse the outcome.
-    ended = [
+    _store_input(tx, job, sent, waits, at_ms)
+    was_woken = state is State.DELAYED and is_awaited and not job.on_hold
+    if was_woken:
+        state = State.WAITING
+    action = "signal" if is_signal else "message"
+    return Applied(SentSignal(state, late=late), [*effects, Administered(job.queue, action, 1)])
+
+
+def _arrival_time_ms(tx: Transaction, stored: Sequence[Checkpoint]) -> int:
+    """Return the time at which new input counts as having arrived, which is normally now.
+
+    After a restore from a backup, the broker can be on hold, and no timeout may take effect. Input
+    is then dated before the job's pending timeouts, so that the worker sees it as on time.
+    """
+    if tx.staged.restore_held_at_ms:
+        return checkpoints.before_deadlines(stored, tx.now_ms)
+    return tx.now_ms
+
+
+def _has_same_content(earlier: Checkpoint, sent: Checkpoint) -> bool:
+    """Return whether two inputs have the same value, content type and signal name."""
+    return (
+        earlier.value == sent.value
+        and earlier.content_type == sent.content_type
+        and earlier.signal == sent.signal
+    )
+
+
+def _store_input(
+    tx: Transaction, job: Job, sent: Checkpoint, waits: Sequence[Checkpoint], at_ms: int
+) -> None:
+    """Save the input `sent`, and complete the pending signal waits among those that accept it."""
+    # Waits that have timed out are saved too, so that setting the clock back cannot revive them.
+    ended_waits = [
         checkpoints.end(wait, Status.DONE, at_ms) if wait.status is Status.PENDING else wait
         for wait in waits
         if wait.kind is Kind.SIGNAL_WAIT
     ]
-    checkpoint_rows.put(tx.db, [(job.number, checkpoint) for checkpoint in (*ended, sent)])
+    checkpoint_rows.put(tx.db, [(job.number, checkpoint) for checkpoint in (*ended_waits, sent)])
     if job.token:
-        # The bulk path remembers the job's flags from its start, and would not look for unread
-        # input.
+        # The job is running. Drop its lease from the cache, because the fast path that completes
+        # cached leases would not notice the unread input.
         tx.staged.ended.add(job.token)
     if not job.durable:
+        # The flag records that the job now has checkpoints.
         tx.db.run_each("set_durable_flags", [job.number], schema.DURABLE)
-    if state is State.DELAYED and is_awaited and not job.on_hold:
-        state = State.WAITING
-    action = "message" if command.message_id else "signal"
-    return Applied(SentSignal(state, late=late), [*effects, Administered(job.queue, action, 1)])
 
 
 def find_receivers(tx: Transaction, jobs: Sequence[Job], command: SendSignal) -> list[Job]:

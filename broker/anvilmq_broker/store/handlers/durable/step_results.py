@@ -61,40 +61,65 @@ class _Outcomes:
         self._woken: set[int] = set()
 
     def save(self, item: NewStep) -> Rejection | None:
-        number, token = item.lease.number, item.lease.token
-        account = self._ledger.accounts.get(number)
-        if (
-            account is None
-            or account.created_ms != item.lease.created_ms
-            or (
-                token != account.token
-                and (item.kind, token) != (Kind.LATE_BRANCH, account.last_token)
-            )
-        ):
+        """Apply one item that a durable handler reports, or return a rejection.
+
+        An item is usually the outcome of a step or a wait, which is stored as a checkpoint. It can
+        also replace the job's payload, or report input that the handler cannot decode.
+        """
+        number = item.lease.number
+        if not self._has_valid_lease(item):
             return rejections.lease_lost(item.lease, None)
         if item.replaces_payload:
             self._payloads[number] = item.value
             return None
         stored = self._find(number, item.kind, item.name)
-        if item.kind in checkpoints.INBOX:
+        is_undecodable_input = item.kind in checkpoints.INBOX
+        if is_undecodable_input:
+            # Check that the item refers to the stored input. `sequence` is its position from 1.
             if stored is not None and stored.position + 1 == item.details.sequence:
                 self._set_aside(number, stored, item)
             return None
-        if (after := self._apply(stored, item)) is stored:
-            return None
-        if (rejection := self._ledger.save(number, stored, after)) is not None:
+        updated = self._apply(stored, item)
+        if updated is stored:
+            return None  # The item changes nothing.
+        if (rejection := self._ledger.save(number, stored, updated)) is not None:
             return rejection
         if item.kind in (Kind.STEP, Kind.STEP_FAILURE):
-            is_failure = item.kind is Kind.STEP_FAILURE
-            is_pending = after.status is Status.PENDING
-            self._counts[account.queue_id, is_failure, is_pending] += 1
-            if after.status is Status.PENDING:
-                self._log_retry(number, after)
+            self._record_step(item, updated)
         elif item.kind is Kind.LATE_BRANCH:
             self._woken.add(number)
-        elif (message := self._find(number, Kind.MESSAGE, item.message_id)) is not None:
-            self._ledger.put(number, checkpoints.end(message, Status.DONE, self._tx.now_ms))
+        else:
+            self._consume_message(item)
         return None
+
+    def _has_valid_lease(self, item: NewStep) -> bool:
+        """Return whether an item has its job's current lease token.
+
+        A LATE_BRANCH item, which asks to wake the job, may have the previous token instead.
+        """
+        account = self._ledger.accounts.get(item.lease.number)  # The stored facts about the job.
+        if account is None or account.created_ms != item.lease.created_ms:
+            return False  # The job no longer exists.
+        if item.lease.token == account.token:
+            return True
+        return item.kind == Kind.LATE_BRANCH and item.lease.token == account.last_token
+
+    def _record_step(self, item: NewStep, checkpoint: Checkpoint) -> None:
+        """Count a step's outcome for the metrics, and log an event if the step will be retried."""
+        number = item.lease.number
+        queue_id = self._ledger.accounts[number].queue_id
+        is_failure = item.kind is Kind.STEP_FAILURE
+        will_retry = checkpoint.status is Status.PENDING
+        self._counts[queue_id, is_failure, will_retry] += 1
+        if will_retry:
+            self._log_retry(number, checkpoint)
+
+    def _consume_message(self, item: NewStep) -> None:
+        """If the item reports that a wait received a stored message, mark that message as read."""
+        number = item.lease.number
+        message = self._find(number, Kind.MESSAGE, item.message_id)
+        if message is not None:
+            self._ledger.put(number, checkpoints.end(message, Status.DONE, self._tx.now_ms))
 
     def backoff_ms(self, item: NewStep) -> int:
         failure = self._find(item.lease.number, item.kind, item.name)

@@ -29,27 +29,45 @@ Nodes = Sequence[NewNode]
 
 
 def merge(tx: Transaction, command: MergeFlow) -> Applied:
-    """Attach all of the command's subtrees, or none of them."""
+    """Attach all of the command's subtrees to the target job, or none of them.
+
+    If an earlier request has already attached them, return the existing jobs.
+    """
     target = _find_target(tx, command)
     if isinstance(target, Rejection):
         return Applied(target, [])
+    # `replay` returns None for a new request, and a rejection if only some of the subtrees exist.
     existing = flow.replay(target, command.nodes, _find_replay(tx, target, command.nodes))
     if isinstance(existing, Rejection):
         return Applied(existing, [])
-    root = target.flow or target.ref
+    root = target.flow or target.ref  # A target that is not in a flow becomes the root of one.
     if existing is not None:
         return Applied(MergedFlow(root, target.ref, target.state, existing, existing=True), [])
+    # Check the templates that the nodes run, and fill in missing queues.
     nodes = flows.composer(tx, command.allowed).prepare(command.nodes, "children")
     if isinstance(nodes, Rejection):
         return Applied(nodes, [])
-    writer, command = JobWriter(tx), replace(command, nodes=nodes)
+    writer = JobWriter(tx)
+    prepared = replace(command, nodes=nodes)
+    if (rejection := _check_merge(tx, writer, target, prepared)) is not None:
+        return Applied(rejection, [])
+    return _attach(tx, writer, target, prepared)
+
+
+def _check_merge(
+    tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow
+) -> Rejection | None:
+    """Return the first reason why the command's nodes cannot be attached to the target, or None."""
     rejection = flow.check_target(target, command) or _check_size(tx, target, command.nodes)
-    if rejection is None:
-        writer.prefetch_receipts([node.job for node in command.nodes])
-        rejection = new_nodes.Validator(tx, writer).check(command.nodes, "children")
-    if rejection is None and command.call:
-        rejection = calls.check(tx, target, command.nodes)
-    return Applied(rejection, []) if rejection is not None else _attach(tx, writer, target, command)
+    if rejection is not None:
+        return rejection
+    writer.prefetch_receipts([node.job for node in command.nodes])
+    rejection = new_nodes.Validator(tx, writer).check(command.nodes, "children")
+    if rejection is not None:
+        return rejection
+    if command.call:  # The target's durable handler calls the new jobs, and awaits them itself.
+        return calls.check(tx, target, command.nodes)
+    return None
 
 
 def _find_target(tx: Transaction, command: MergeFlow) -> Job | Rejection:
@@ -96,29 +114,49 @@ def _check_size(tx: Transaction, target: Job, nodes: Nodes) -> Rejection | None:
 
 
 def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow) -> Applied:
+    """Add the command's validated nodes below the target, and make the target wait for them.
+
+    If `command.call` is set, the target's durable handler awaits the new children itself. They are
+    then recorded as its calls, and do not count as pending children.
+    """
     effects: list[Effect] = []
     nodes = command.nodes
-    tops = {node.key: index for index, node in enumerate(nodes) if node.parent < 0}
-    root, level = target.flow or target.ref, target.level or 1
+    # `node.parent` is an index into `nodes`, or -1 for a direct child of the target.
+    child_indexes = {node.key: index for index, node in enumerate(nodes) if node.parent < 0}
+    # A target that is not in a flow becomes the root of a new one, at level 1.
+    root = target.flow or target.ref
+    level = target.level or 1
     if target.flow is None:
         writer.put_flow(root.number)
-    gated = lifecycle.close_gate(target, root, level, 0 if command.call else len(tops))
-    if gated.state is target.state:
-        saving.save_without_events(tx, [(target, gated)])
+    awaited_count = 0 if command.call else len(child_indexes)
+    waiting_target = lifecycle.close_gate(target, root, level, awaited_count)
+    if waiting_target.state is target.state:
+        saving.save_without_events(tx, [(target, waiting_target)])
     else:
-        effects += saving.save(tx, Change(target, gated, events.Kind.AWAITS_CHILDREN))
-    first = creation.add(tx, writer, nodes, effects, target.origin, target)
+        effects += saving.save(tx, Change(target, waiting_target, events.Kind.AWAITS_CHILDREN))
+    # The new jobs get consecutive numbers, in the order of `nodes`.
+    first_number = creation.add(tx, writer, nodes, effects, target.origin, target)
     writer.flush()
     if command.call:
-        calls.record(
-            tx, target, {key: JobRef(first + index, tx.now_ms) for key, index in tops.items()}
-        )
-        graphs = {node.parent for node in nodes if node.step and node.step.template}
-        for graph in sorted(graphs - {-1}):
-            template_uses.begin_without_template(
-                tx.db, first + graph, (node for node in nodes if node.parent == graph)
-            )
+        called = {
+            key: JobRef(first_number + index, tx.now_ms) for key, index in child_indexes.items()
+        }
+        calls.record(tx, target, called)
+        _record_template_uses(tx, nodes, first_number)
     effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(merged_nodes=len(nodes)))
-    refs: list[JobRef | None] = [JobRef(first + n, tx.now_ms) for n in range(len(nodes))]
-    return Applied(MergedFlow(root, target.ref, gated.state, refs), effects)
+    refs: list[JobRef | None] = [JobRef(first_number + n, tx.now_ms) for n in range(len(nodes))]
+    return Applied(MergedFlow(root, target.ref, waiting_target.state, refs), effects)
+
+
+def _record_template_uses(tx: Transaction, nodes: Nodes, first_number: int) -> None:
+    """For each graph among the new nodes, record the templates that its steps run.
+
+    The nodes have consecutive job numbers, starting at `first_number`.
+    """
+    # `node.parent` is an index into `nodes`, or -1 if the parent is the existing job.
+    parent_indexes = {node.parent for node in nodes if node.step and node.step.template}
+    parent_indexes.discard(-1)
+    for graph_index in sorted(parent_indexes):
+        steps = (node for node in nodes if node.parent == graph_index)
+        template_uses.begin_without_template(tx.db, first_number + graph_index, steps)

@@ -11,6 +11,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import template
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.owners import ReleasedDefinition, ReleaseDefinition
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.messages.templates import (
@@ -137,17 +138,14 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     adding them.
     """
     stored = template_rows.find(tx.db, command.name)
-    if (
-        stored
-        and (rejection := queue_scope.check_queues(stored.spec.queues, command.allowed)) is not None
-    ):
-        return Applied(rejection, [])
+    if stored:
+        rejection = queue_scope.check_queues(stored.spec.queues, command.allowed)
+        if rejection is not None:
+            return Applied(rejection, [])
     request_digest = template.digest(command, stored)
-    key = (
-        template.run_key(command.name, command.run_key)
-        if command.run_key and not command.dry_run
-        else ""
-    )
+    key = ""  # The idempotency key of the run's root job, or empty for none.
+    if command.run_key and not command.dry_run:
+        key = template.run_key(command.name, command.run_key)
     if key and (earlier := _find_run(tx, command, key, request_digest)) is not None:
         return Applied(earlier, [])
     if (rejection := template.check_run(stored, command)) is not None:
@@ -156,19 +154,12 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
     # The run's ID is the job ID that its root is about to get.
     run_id = template.DRY_RUN if command.dry_run else ids.encode(tx.now_ms, tx.staged.next_number)
     run_info = template.Run(run_id, command.run_time_ms or tx.now_ms, command.time_zone)
-    nodes = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
-    if not isinstance(nodes, Rejection):
-        # Check the templates that this one's steps run, and fill in missing queues.
-        nodes = flows.composer(tx, command.allowed).prepare(nodes, zone=command.time_zone)
+    nodes = _render_run(tx, command, stored, run_info)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
-    # The root, which is the first node, stores the required version and the run key.
-    if command.version and nodes[0].step is not None:
-        nodes[0] = replace(nodes[0], step=replace(nodes[0].step, version=command.version))
     if key:
-        nodes[0] = replace(
-            nodes[0], job=replace(nodes[0].job, key=key, singleton=False, digest=request_digest)
-        )
+        root_job = replace(nodes[0].job, key=key, singleton=False, digest=request_digest)
+        nodes[0] = replace(nodes[0], job=root_job)
     writer = JobWriter(tx)
     writer.prefetch_receipts([node.job for node in nodes])
     if (rejection := new_nodes.Validator(tx, writer).check(nodes, "root")) is not None:
@@ -191,19 +182,36 @@ def run(tx: Transaction, command: RunTemplate) -> Applied:
         # the template instead.
         tx.db.run("mark_direct_run", root)
     if key:
-        # Save the template's hash with the run key, so that a repeated request gets the same
-        # response.
-        root_job = nodes[0].job
-        tx.db.run(
-            "mark_template_run",
-            tx.get_or_create_queue(root_job.queue).id,
-            root_job.name,
-            key,
-            stored.content_hash,
-        )
+        _save_hash_with_key(tx, nodes[0].job, key, stored)
     effects += new_nodes.added_effects(nodes)
     effects.append(protocol.FlowsAdded(1, len(nodes)))
     return Applied(RanTemplate(JobRef(root, tx.now_ms), stored.content_hash), effects)
+
+
+def _render_run(
+    tx: Transaction, command: RunTemplate, stored: template.Template, run_info: template.Run
+) -> list[NewNode] | Rejection:
+    """Return the nodes of a new run of a template, with the root first, or a rejection."""
+    rendered = rendering.render(tx, stored, command.parameters_json, run_info, command.headers)
+    if isinstance(rendered, Rejection):
+        return rendered
+    # Check the templates that this one's steps run, and fill in missing queues.
+    nodes = flows.composer(tx, command.allowed).prepare(rendered, zone=command.time_zone)
+    if isinstance(nodes, Rejection):
+        return nodes
+    root = nodes[0]
+    if command.version and root.step is not None:
+        # Keep the template version that the caller requires, so that a retry can check it.
+        nodes[0] = replace(root, step=replace(root.step, version=command.version))
+    return nodes
+
+
+def _save_hash_with_key(
+    tx: Transaction, root_job: NewJob, key: str, stored: template.Template
+) -> None:
+    """Save the template's hash with a run's idempotency key, so a repeated request returns it."""
+    queue = tx.get_or_create_queue(root_job.queue)
+    tx.db.run("mark_template_run", queue.id, root_job.name, key, stored.content_hash)
 
 
 def _find_run(

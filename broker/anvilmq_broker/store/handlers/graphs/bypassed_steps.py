@@ -30,11 +30,13 @@ class BypassWarnings:
         """
         if skipped.finish_reason != FinishReason.CONDITION_NOT_MET:
             return
-        uses = graph.step_of(node).uses
+        needed_results = graph.step_of(node).uses
         for outcome in dependencies:
             has_failed = not outcome.completed and outcome.reason not in step_rules.SKIPPED
-            if not (outcome.optional and has_failed and outcome.name in uses):
+            caused_skip = outcome.optional and has_failed and outcome.name in needed_results
+            if not caused_skip:
                 continue
+            # The name of a step that runs after the skipped one regardless, if there is one.
             later = bypasses.step_after_skip(
                 self._steps_of_same_graph(skipped), outcome.name, _links(node)
             )

@@ -70,14 +70,17 @@ def add(
 
 
 def _flags(step: Step, *, is_nested: bool) -> int:
-    flags = (
-        IN_GRAPH
-        | HELD
-        | (0 if step.kind is StepKind.JOB else JOBLESS)
-        | (CLEANUP if step.cleanup else 0)
-    )
+    """Return the initial `graph_flags` of a node. `is_nested` means it joins an existing job."""
+    flags = IN_GRAPH | HELD  # HELD makes the node wait until its graph lets it proceed.
+    if step.kind is not StepKind.JOB:
+        flags |= JOBLESS  # The broker completes the node, and no worker runs it.
+    if step.cleanup:
+        flags |= CLEANUP
     if step.kind is StepKind.ROOT:
-        needs_resolving = is_nested or step.timeout_ms or step.cleanup_steps or step.concurrency
-        if not needs_resolving:
-            return flags
-    return flags | UNRESOLVED | (OWNER if step.kind in (StepKind.ROOT, StepKind.TEMPLATE) else 0)
+        needs_starting = is_nested or step.timeout_ms or step.cleanup_steps or step.concurrency
+        if not needs_starting:
+            return flags  # Such a root has nothing to set up, so its steps can start at once.
+    flags |= UNRESOLVED  # The broker has yet to fill in the node's inputs and start it.
+    if step.kind in (StepKind.ROOT, StepKind.TEMPLATE):
+        flags |= OWNER  # The node's children wait until it has started.
+    return flags

@@ -123,15 +123,14 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
     if not tx.has_run_slots:
         return
     rows = tx.db.run("slots_page", task.after, _ROWS_PER_REVIEW)
-    next_after: int | None = (
-        None  # The position at which the next task continues, or None if this is the last.
-    )
+    # The position at which the next task continues, or None if this is the last.
+    next_after: int | None = None
     if len(rows) == _ROWS_PER_REVIEW:
         next_after, *_ = rows[-1]
     waiters = {
         graph: slot
-        for graph, slot, template, held in rows
-        if template == task.template and not held
+        for graph, slot, template, holds_slot in rows
+        if template == task.template and not holds_slot
     }
     limits = CurrentLimits(tx.db)
     # `max_holders` returns None only if the template exists and has no limit. It returns
@@ -141,7 +140,7 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
         # Take the waiters out of line. Granting them slots could stall behind other templates' runs
         # in a shared line.
         release(tx, list(waiters))
-        tx.staged.graph_nodes.update(waiters)
+        tx.staged.graph_nodes.update(waiters)  # These nodes are examined and started later.
     else:
         granted: set[int] = set()
         for slot in dict.fromkeys(waiters.values()):

@@ -68,6 +68,12 @@ def _needs_step_outcomes(job: Job, step: Step) -> bool:
     return is_unstarted or unfinished_steps <= step.cleanup_steps
 
 
+def _is_running_items(loop: Job) -> bool:
+    """Return whether a loop has started and still has unfinished items."""
+    # `pending` is the number of unfinished items plus one.
+    return bool(loop.started_at_ms) and loop.pending > 1
+
+
 class Wave:
     """One pass over a set of graph nodes. It plans a task for each node, loads what the tasks need, and runs them.
 
@@ -85,25 +91,20 @@ class Wave:
         self._definitions = graph_rows.definitions(tx.db, numbers)
         steps = {number: graph.step_of(node) for number, node in self._definitions.items()}
         dependents = [number for number in numbers if steps[number].depends_on]
-        owners = [
-            number for number, job in self._jobs.items() if _needs_step_outcomes(job, steps[number])
-        ]
-        step_rows = tx.db.run_each("step_outcomes", owners) if owners else []
+        step_rows = self._load_step_rows(steps)
         loops = [job for job in self._jobs.values() if steps[job.number].kind is StepKind.FOR_EACH]
         # A running loop is examined whenever an item finishes, so it reads only the items that it
-        # can act on. Other loops read all of their items. `pending` is the number of unfinished
-        # items plus one.
-        running_loops = {job.number for job in loops if job.started_at_ms and job.pending > 1}
+        # can act on. Other loops read all of their items.
+        running_loops = {job.number for job in loops if _is_running_items(job)}
         other_loops = [job.number for job in loops if job.number not in running_loops]
         item_rows = tx.db.run_each("item_outcomes", other_loops) if other_loops else []
         self._loop_progress = {
             number: self._load_progress(number, steps[number]) for number in running_loops
         }
-        self._dependencies = graph_rows.outcomes(
-            tx.db.run_each("dependency_outcomes", dependents) if dependents else []
-        )
+        dependency_rows = tx.db.run_each("dependency_outcomes", dependents) if dependents else []
+        self._dependencies = graph_rows.outcomes(dependency_rows)
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
-        # A graph's default result comes from its last steps, so it leaves these out.
+        # The steps that a completed step depends on. A graph's default result leaves them out.
         self._with_completed_dependent = {
             number for _, number, *_, completed_dependent in step_rows if completed_dependent
         }
@@ -124,14 +125,13 @@ class Wave:
     def run(self) -> list[Effect]:
         """Run the tasks that fit in the budget, save their changes, and return the effects."""
         tx = self._tx
-        tasks = self._affordable([task for job in self._jobs.values() if (task := self._plan(job))])
-        self._jobs |= {
-            job.number: job
-            for job in tx.load_many([number for task in tasks for number in task.jobs])
-        }
-        results = outcomes.results(
-            tx, {outcome.number for task in tasks for outcome in task.inputs}
-        )
+        planned = [task for job in self._jobs.values() if (task := self._plan(job))]
+        tasks = self._affordable(planned)
+        # Load the other jobs and the results that the tasks need.
+        needed_jobs = [number for task in tasks for number in task.jobs]
+        self._jobs |= {job.number: job for job in tx.load_many(needed_jobs)}
+        needed_results = {outcome.number for task in tasks for outcome in task.inputs}
+        results = outcomes.results(tx, needed_results)
         self._spent = 0  # Loading and running each get the whole budget.
         for task in tasks:
             if self._defer_if_over_budget(task.job):
@@ -139,15 +139,19 @@ class Wave:
             try:
                 task.act({outcome.name: results[outcome.number] for outcome in task.inputs})
             except expansion.Blocked:
-                # The node's template needs a key that a bulk add has reserved. Use up the budget,
-                # so that this node and the remaining tasks are left to a later wave.
+                # The node's template needs a unique key that an unfinished bulk add has
+                # reserved. Use up the budget, so that a later wave runs this task and the rest.
                 self._spent = self._units
                 tx.staged.graph_nodes.add(task.job.number)
-            except (
-                SubstitutionError
-            ) as error:  # For example, the node refers to a result that is missing.
+            except SubstitutionError as error:
+                # For example, the node refers to a result that is missing.
                 self._changes.append(step_rules.fail(task.job, str(error), tx.now_ms))
         tx.staged.graph_work += self._spent
+        return self._save()
+
+    def _save(self) -> list[Effect]:
+        """Write the payloads and job changes that the tasks produced, and return the effects."""
+        tx = self._tx
         if self._payloads:
             tx.db.run_rows("set_payloads", self._payloads)
         self._cancel_descendants_of_unrun_steps()
@@ -155,7 +159,20 @@ class Wave:
         for change in self._changes:
             changes.apply(change)
         effects = self._effects + changes.write()
+        # The changes may pause or resume the time limit of a graph's clean-up.
         return effects + cleanup_clocks.review(tx, self._jobs.values())
+
+    def _load_step_rows(self, steps: Mapping[int, Step]) -> Sequence[Row]:
+        """Load a row with the outcome of each step, for the graphs in this wave that need them.
+
+        `steps` has the definition of each node in the wave, by job number.
+        """
+        owners = [
+            number for number, job in self._jobs.items() if _needs_step_outcomes(job, steps[number])
+        ]
+        if not owners:
+            return []
+        return self._tx.db.run_each("step_outcomes", owners)
 
     def _load_progress(self, loop: int, step: Step) -> tuple[int, dict[int, str]]:
         """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to skip or release."""
@@ -229,12 +246,13 @@ class Wave:
         now = self._tx.now_ms
         step = graph.step_of(node)
         dependencies = self._dependencies[job.number]
-        # Starting clears the flag.
+        # A graph is UNRESOLVED until it starts.
         is_running_graph = step.kind in _OWNERS and not job.graph_flags & UNRESOLVED
         if is_running_graph:
             return self._plan_owner(job, step)
         if job.is_stopping:
-            if job.graph_flags & OWNER:
+            is_unstarted_graph = job.graph_flags & OWNER
+            if is_unstarted_graph:
                 # The graph was stopped before it started. Start it anyway, or its children could
                 # never finish.
                 return Task(job, lambda _: self._open(job, node, parameters=b""))
@@ -248,6 +266,7 @@ class Wave:
             for outcome in dependencies
             if outcome.completed and outcome.name in referenced_steps
         ]
+        # Jobless nodes are those that no worker runs. Running graphs were handled above.
         is_running_loop_or_approval = job.is_jobless and job.started_at_ms
         if not is_running_loop_or_approval:
             # The step starts, unless the outcomes of its dependencies skip it or its inputs are too
@@ -351,25 +370,42 @@ class Wave:
 
     def _plan_stop(self, job: Job) -> Task | None:
         """Finish a node that is stopping or whose clean-up failed, once its children have finished."""
-        children, now = self._children[job.number], self._tx.now_ms
-        if job.pending > 1:
+        children = self._children[job.number]
+        now = self._tx.now_ms
+        has_unfinished_children = job.pending > 1  # `pending` is their number plus one.
+        if has_unfinished_children:
             return None
-        if not (broken := cleanup.failed_cleanups(job, children)):
+        failed_cleanups = cleanup.failed_cleanups(job, children)
+        if not failed_cleanups:
             return Task(job, lambda _: self._changes.append(cleanup.finish_stopped(job, now)))
-        failed = cleanup.failures(job, children)
+        failed_steps = cleanup.failures(job, children)
+        # The error message quotes the first failure of each kind, so the task needs those jobs.
+        quoted_jobs = [failed_cleanups[0].number]
+        if failed_steps:
+            quoted_jobs.append(failed_steps[0].number)
+        return Task(
+            job,
+            lambda _: self._fail_for_cleanup(job, failed_cleanups, failed_steps),
+            jobs=quoted_jobs,
+        )
 
-        def fail(_: Sources) -> None:
-            first_failure = self._jobs.get(failed[0].number) if failed else None
-            error = cleanup.outcome(job, failed, first_failure)[1]
-            cause = self._jobs.get(broken[0].number)
-            problem = step_rules.describe_failures(
-                "clean-up step" if broken[0].cleanup else "step", broken, cause
-            )
-            self._changes.append(
-                cleanup.fail(job, [error, problem], now, cause.ref if cause else None)
-            )
+    def _fail_for_cleanup(
+        self, job: Job, failed_cleanups: list[Outcome], failed_steps: list[Outcome]
+    ) -> None:
+        """Fail a node with a message that gives its original error, if any, and the clean-up's.
 
-        return Task(job, fail, jobs=[outcome.number for outcome in (broken[0], *failed[:1])])
+        Args:
+            failed_cleanups: Its failed clean-up steps, and children whose own clean-up failed.
+            failed_steps: Its ordinary steps that failed before the clean-up.
+        """
+        first_failed_step = self._jobs.get(failed_steps[0].number) if failed_steps else None
+        _, original_error = cleanup.outcome(job, failed_steps, first_failed_step)
+        cause = self._jobs.get(failed_cleanups[0].number)
+        noun = "clean-up step" if failed_cleanups[0].cleanup else "step"
+        cleanup_error = step_rules.describe_failures(noun, failed_cleanups, cause)
+        cause_ref = cause.ref if cause else None
+        change = cleanup.fail(job, [original_error, cleanup_error], self._tx.now_ms, cause_ref)
+        self._changes.append(change)
 
     def _plan_items(self, job: Job, node: NewNode, inputs: list[Outcome]) -> Task | None:
         """Return the task that advances a running loop, or None if it must wait for its items.
@@ -418,40 +454,50 @@ class Wave:
         return {**results, **sources}
 
     def _start(self, job: Job, node: NewNode, results: Sources) -> None:
-        step, now = graph.step_of(node), self._tx.now_ms
-        is_approval, sources = step.kind is StepKind.SIGNAL, self._with_outcomes(job, step, results)
+        """Start a step whose dependencies have finished, or skip it if its `when` is not met.
+
+        `results` has the results of the steps that it refers to, by name.
+        """
+        step = graph.step_of(node)
+        is_approval = step.kind is StepKind.SIGNAL
+        sources = self._with_outcomes(job, step, results)
         if step.when:
             warning = step_rules.missing_result_warning(node.key, step.when, sources)
             if warning:
                 reports.warn_in_flow(self._tx, job, warning)
-        if step.when and (
-            skip := step_rules.skip_for_condition(
-                job, step.when, sources, now, is_approval=is_approval
+            skip = step_rules.skip_for_condition(
+                job, step.when, sources, self._tx.now_ms, is_approval=is_approval
             )
-        ):
-            self._changes.append(skip)
-        elif step.kind is StepKind.JOB:
-            self._release(job, node.job.data if references.in_payload(node.job) else None, sources)
+            if skip:
+                self._changes.append(skip)
+                return
+        if step.kind is StepKind.JOB:
+            # A payload without references to other steps is already final.
+            unresolved_payload = node.job.data if references.in_payload(node.job) else None
+            self._release(job, unresolved_payload, sources)
         elif is_approval:
             self._await_signal(job, step.timeout_ms)
         elif step.kind in _OWNERS:
-            self._open(
-                job,
-                node,
-                references.resolve(node.job.data, sources, self._tx.limits.max_payload_bytes),
-            )
+            max_bytes = self._tx.limits.max_payload_bytes
+            parameters = references.resolve(node.job.data, sources, max_bytes)
+            self._open(job, node, parameters)
         else:
-            values, existing = (
-                step_rules.items_of(step, sources),
-                {int(item.name) for item in self._children[job.number]},
-            )
-            if missing := {
-                index: value for index, value in enumerate(values) if index not in existing
-            }:
-                self._spent += self._expander.add_items(job, node, missing)
-            self._set_payload(job, msgspec.json.encode(values))
-            self._changes.append(step_rules.start(job, now, new_items=len(missing)))
-            self._tx.staged.graph_nodes.add(job.number)
+            self._start_loop(job, node, sources)
+
+    def _start_loop(self, job: Job, node: NewNode, sources: Sources) -> None:
+        """Start a loop, and add an item for each value in its list that does not have one yet.
+
+        A retried loop can already have items. A later wave lets the items run.
+        """
+        values = step_rules.items_of(graph.step_of(node), sources)
+        # An item's name is its index in the list.
+        existing = {int(item.name) for item in self._children[job.number]}
+        missing = {index: value for index, value in enumerate(values) if index not in existing}
+        if missing:
+            self._spent += self._expander.add_items(job, node, missing)
+        self._set_payload(job, msgspec.json.encode(values))
+        self._changes.append(step_rules.start(job, self._tx.now_ms, new_items=len(missing)))
+        self._tx.staged.graph_nodes.add(job.number)
 
     def _open_item(self, job: Job, node: NewNode) -> None:
         ((_, parameters),) = self._tx.db.run_each("get_payloads", [job.number])
@@ -548,7 +594,7 @@ class Wave:
         # These two are loaded when the first item needs them.
         values: list[msgspec.Raw] = []
         sources: Sources | None = None
-        for number, key in due.items():
+        for number, index in due.items():
             if self._defer_if_over_budget(job):
                 return
             item_job = self._jobs[number]
@@ -557,8 +603,9 @@ class Wave:
                 if references.in_payload(node.job) and item_job.graph_flags & UNRESOLVED:
                     sources = sources or self._with_outcomes(job, step, results)
                     values = values or step_rules.items_of(step, sources)
+                    item_value = Source(bytes(values[int(index)]))
                     # References to the item's own value use the empty name.
-                    with_item = {**sources, "": Source(bytes(values[int(key)]))}
+                    with_item = {**sources, "": item_value}
                     payload = references.resolve(
                         payload, with_item, self._tx.limits.max_payload_bytes
                     )
@@ -566,24 +613,33 @@ class Wave:
                 # Fail only this item. Failing the loop would leave the others waiting forever.
                 self._changes.append(step_rules.fail(item_job, str(error), self._tx.now_ms))
                 continue
-            if item_job.graph_flags & UNRESOLVED:
-                self._set_payload(item_job, payload)
-            if item_job.is_jobless:  # The item runs a template, which a later wave starts.
-                self._changes.append(step_rules.admit(item_job, self._tx.now_ms))
-                self._tx.staged.graph_nodes.add(item_job.number)
-            else:
-                self._release(item_job, document=None, sources={})
+            self._release_item(item_job, payload)
+
+    def _release_item(self, item: Job, payload: bytes) -> None:
+        """Let one item of a loop run. It gets `payload` unless it already has its final payload."""
+        needs_payload = item.graph_flags & UNRESOLVED
+        if needs_payload:
+            self._set_payload(item, payload)
+        if item.is_jobless:  # The item runs a template, which a later wave starts.
+            self._changes.append(step_rules.admit(item, self._tx.now_ms))
+            self._tx.staged.graph_nodes.add(item.number)
+        else:
+            self._release(item, document=None, sources={})
 
     def _finish_items(
         self, job: Job, node: NewNode, items: list[Outcome], sources: Sources
     ) -> None:
-        step, present = graph.step_of(node), {item.name for item in items}
-        expected = map(
-            str, range(len(step_rules.items_of(step, self._with_outcomes(job, step, sources))))
-        )
-        failed = step_rules.failed_items(items) + [
-            Outcome(0, name) for name in expected if name not in present
-        ]
+        """Complete a loop with its items' results, or fail it.
+
+        It fails if an item was skipped, or if more items failed than it tolerates. An item that no
+        longer exists counts as failed.
+        """
+        step = graph.step_of(node)
+        present = {item.name for item in items}
+        values = step_rules.items_of(step, self._with_outcomes(job, step, sources))
+        expected = map(str, range(len(values)))  # An item's name is its index in the list.
+        missing = [Outcome(number=0, name=name) for name in expected if name not in present]
+        failed = step_rules.failed_items(items) + missing
         skipped = [item for item in items if item.reason in step_rules.SKIPPED]
         if skipped or len(failed) > (step.max_failures or 0):
             self._fail_by(job, "item", failed or skipped)

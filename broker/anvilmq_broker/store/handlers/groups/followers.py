@@ -24,25 +24,29 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
     groups = group_rows.load(
         tx.db, queue.id, tx.controls(queue).settings, [h.group_id for h in heads if h.group_id]
     )
+    # How many followers each group may start, after its head has taken one place.
     spare = {
         group.group_id: count for group in groups if (count := group.allowance(tx.now_ms) - 1) > 0
     }
     if not spare:
         return []
-    depth = min(max(spare.values()), (limit + len(spare) - 1) // len(spare))
+    even_share = (limit + len(spare) - 1) // len(spare)  # The division rounds up.
+    rows_per_group = min(max(spare.values()), even_share)
     rows = [
-        DeliveryRow(*row) for row in tx.db.run_each("claim_followers", list(spare), queue.id, depth)
+        DeliveryRow(*row)
+        for row in tx.db.run_each("claim_followers", list(spare), queue.id, rows_per_group)
     ]
     by_group: dict[str | None, list[DeliveryRow]] = {head.group_id: [] for head in heads}
     for row in sorted(rows, key=lambda row: (row.order_key, row.number)):
         by_group[row.group_id].append(row)
     for group in groups:
-        allowed = by_group[group.group_id][: spare.get(group.group_id, 0)]
-        by_group[group.group_id] = _startable(group, allowed, heads[0].priority, tx.now_ms)
+        candidates = by_group[group.group_id][: spare.get(group.group_id, 0)]
+        by_group[group.group_id] = _startable(group, candidates, heads[0].priority, tx.now_ms)
     turns = zip_longest(*by_group.values())
     interleaved = [row for turn in turns for row in turn if row is not None]
     followers = interleaved[:limit]
     if followers:
+        # Let them run together, even if they were queued while their group's concurrency was 1.
         tx.db.run_each("clear_solo", [row.number for row in followers])
     return followers
 

@@ -97,12 +97,15 @@ def apply_settings(
     tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings
 ) -> None:
     """Update the groups that a change to their queue's settings affects. The new settings must already be staged."""
-    if rate_changed := after.group_rate_limit != before.group_rate_limit:
+    rate_changed = after.group_rate_limit != before.group_rate_limit
+    if rate_changed:
         tx.db.run("refill_group_buckets", queue.id, tx.now_ms)
     refresh(tx)
     if after.group_concurrency != before.group_concurrency:
         low, high = sorted((before.group_concurrency, after.group_concurrency))
-        _recompute_pages(tx, queue, tx.db.run("groups_with_active_between", queue.id, low, high))
+        # Only a group that is full under one limit but not under the other can change its state.
+        affected_groups = tx.db.run("groups_with_active_between", queue.id, low, high)
+        _recompute_pages(tx, queue, affected_groups)
     timing_changed = rate_changed or after.ordering_delay_ms != before.ordering_delay_ms
     if timing_changed and tx.has_groups(queue.id):
         recompute_all(tx, queue)

@@ -142,7 +142,7 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     rest.
     """
     trees, cursor = selection.load_subtrees(tx)
-    selected = trees.tops
+    selected = trees.tops  # The selected jobs that fit in this batch.
     # Matching descendants join their parent's batch. Otherwise the parent could run before they
     # were retried.
     matching = {job.number for job in selected}
@@ -155,13 +155,11 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         return _retry_graph(tx, command, selection, jobs)
     first_graph_node = next((job for job in selected if job.graph_flags), None)
     if first_graph_node is not None:
+        # End this batch just before that node.
         return _retry(tx, command, selection.before(first_graph_node.number))
     # Any remaining graph was called by a handler. Leave its jobs out, because the plan for its
     # caller covers them.
-    in_graphs = set[int]()
-    for job in trees.jobs:
-        if job.graph_flags or trees.parents.get(job.number) in in_graphs:
-            in_graphs.add(job.number)
+    in_graphs = _jobs_in_graphs(trees)
     jobs = [job for job in jobs if job.number not in in_graphs]
 
     allowed = command.filter.allowed
@@ -187,6 +185,16 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     )
     result = _result(len(jobs), trees, refused, cursor)
     return Applied(replace(result, warnings=plan.slots.warnings), effects)
+
+
+def _jobs_in_graphs(trees: Subtrees) -> set[int]:
+    """Return the numbers of the graph nodes in the subtrees, and of all of their descendants."""
+    in_graphs = set[int]()
+    for job in trees.jobs:  # Parents come before their children.
+        is_graph_node = bool(job.graph_flags)
+        if is_graph_node or trees.parents.get(job.number) in in_graphs:
+            in_graphs.add(job.number)
+    return in_graphs
 
 
 def _refused_jobs(
@@ -219,18 +227,7 @@ def _retry_graph(
     assert jobs[0].flow is not None
     graph = StoredGraph(tx, jobs[0].flow)
     graph_nodes = [job.number for job in graph.jobs.values() if job.graph_flags]
-    # This batch consumes the selected jobs up to the first that is not a graph node of this flow.
-    # The next batch starts with that job.
-    consumed = list(
-        takewhile(
-            lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags,
-            selection.matches,
-        )
-    )
-    if len(consumed) == len(selection.matches):
-        cursor = selection.next
-    else:
-        cursor = replace(selection.start, after=consumed[-1].number)
+    consumed_count, cursor = _consume_graph_nodes(selection, graph)
     matching = _retryable(tx, command, selection, graph_nodes)
     targets = [
         graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED
@@ -238,25 +235,38 @@ def _retry_graph(
     # Earlier batches have dealt with the nodes before the cursor.
     targets = [job for job in targets if job.number > selection.start.after]
     if not targets:
-        return Applied(BulkResult(skipped=len(consumed), next=cursor), [])
+        return Applied(BulkResult(skipped=consumed_count, next=cursor), [])
     allowed = command.filter.allowed
     plan = retry_plans.build(tx, [graph.plan(targets, allowed)], allowed)
     if plan is BLOCKED:
         # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
-        return Applied(
-            BulkResult(
-                skipped=len(consumed), skip_reasons={plan.reason: plan.message}, next=cursor
-            ),
-            [],
-        )
+        reasons = {plan.reason: plan.message}
+        return Applied(BulkResult(skipped=consumed_count, skip_reasons=reasons, next=cursor), [])
     effects = retries.apply(
         tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts
     )
     return Applied(
         BulkResult(plan.retried_count, next=cursor, warnings=plan.slots.warnings), effects
     )
+
+
+def _consume_graph_nodes(selection: Selection, graph: StoredGraph) -> tuple[int, BulkCursor | None]:
+    """Count the consecutive jobs at the start of the selection that are graph nodes in `graph`.
+
+    Return that count, and the cursor at which the next batch starts. The selection must begin with
+    such a node.
+    """
+    consumed = list(
+        takewhile(
+            lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags,
+            selection.matches,
+        )
+    )
+    if len(consumed) == len(selection.matches):
+        return len(consumed), selection.next
+    return len(consumed), replace(selection.start, after=consumed[-1].number)
 
 
 def _retryable(
@@ -374,12 +384,8 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
     cancelled, signalled, effects = cancellations.cancel_all(
         tx, jobs, command.reason, force=command.force
     )
-    return Applied(
-        replace(
-            _result(cancelled, trees, blocked, cursor), signalled=signalled, flows=flows_of(jobs)
-        ),
-        effects,
-    )
+    result = _result(cancelled, trees, blocked, cursor)
+    return Applied(replace(result, signalled=signalled, flows=flows_of(jobs)), effects)
 
 
 def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:

@@ -154,37 +154,47 @@ def later_steps(
 def _find_later_steps(
     tx: Transaction, jobs: Sequence[_JobT], restarted: Container[int]
 ) -> dict[int, list[str]]:
-    """Map jobs to the steps that ran after a failure in themselves, in their failed descendants, or in their callers.
+    """Return, by job number, the steps that a related durable handler completed after a failure.
 
-    Retrying an ancestor would either resume such a handler or run without it. Retrying a call would
-    do work that its caller has given up.
+    Such steps may have undone work that a retry relies on. The handler can be the job's own, that
+    of a failed descendant, or that of a caller. Handlers in `restarted` are ignored, because they
+    lose their saved steps.
     """
-    pairs = (
-        tx.db.run_each("unsuccessful_durable_jobs", [job.number for job in jobs]) if jobs else []
-    )
-    handlers: dict[int, Job] = (
-        {job.number: job for job in tx.load_many(sorted({node for _, node in pairs}))}
-        if pairs
-        else {}
-    )
+    handlers: dict[int, Job] = {}
+    # Each entry has the numbers of a job, of a related handler's job, and of that handler's call
+    # that leads to the job. The call is 0 if the handler is not a caller.
+    related: list[tuple[int, int, int]] = []
+
+    # Find the failed or cancelled durable jobs among each job and its descendants.
+    numbers = [job.number for job in jobs]
+    pairs = tx.db.run_each("unsuccessful_durable_jobs", numbers) if numbers else []
+    for job in tx.load_many(sorted({handler for _, handler in pairs})):
+        handlers[job.number] = job
     unhandled = {job.number for job in without_handled(tx, [*handlers.values()])}
-    # Each entry has a job, a related handler, and that handler's call that leads to the job.
-    related = [(number, node, 0) for number, node in pairs if node == number or node in unhandled]
-    if nodes := [job.number for job in jobs if job.flow]:
-        calls = [
-            (number, caller, node)
-            for number, node, caller, _ in tx.db.run_each("failure_paths", nodes)
-            if caller
-        ]
-        related += calls
-        handlers |= (
-            {job.number: job for job in tx.load_many(sorted({call[1] for call in calls}))}
-            if calls
-            else {}
-        )
+    for number, handler in pairs:
+        if handler == number or handler in unhandled:
+            related.append((number, handler, 0))
+
+    calls = _find_callers(tx, jobs)
+    related += calls
+    for job in tx.load_many(sorted({caller for _, caller, _ in calls})):
+        handlers[job.number] = job
+
     stored = checkpoint_rows.load(tx.db, [number for number in handlers if number not in restarted])
     by_job = defaultdict[int, list[str]](list)
     for number, handler, call in sorted(related):
         if names := failures.later_steps(handlers[handler], stored[handler], call):
             by_job[number] += names
     return by_job
+
+
+def _find_callers(tx: Transaction, jobs: Sequence[_JobT]) -> list[tuple[int, int, int]]:
+    """Find the durable handlers that called these jobs or their ancestors.
+
+    Each entry has three job numbers: one of `jobs`, the caller, and the job that it called.
+    """
+    in_flows = [job.number for job in jobs if job.flow]
+    if not in_flows:
+        return []
+    rows = tx.db.run_each("failure_paths", in_flows)
+    return [(number, caller, called) for number, called, caller, _ in rows if caller]

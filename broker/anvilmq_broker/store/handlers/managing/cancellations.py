@@ -33,17 +33,18 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
     job = tx.load(command.ref)
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
-    descendants = (
-        subtrees.descendants(tx, job) if command.cascade or (job.is_held and job.is_jobless) else []
-    )
+    is_waiting_jobless_node = job.is_held and job.is_jobless
+    cascades = command.cascade or is_waiting_jobless_node
+    descendants = subtrees.descendants(tx, job) if cascades else []
     if (rejection := queue_scope.check(descendants, command.allowed)) is not None:
         return Applied(rejection, [])
     if job.is_jobless and not job.terminal:
-        # Cancelling an approval denies it, so record who did. This ignores other jobless nodes.
-        approval_rows.put_decision(
-            tx.db, job.number, Decision(False, command.token_name, tx.now_ms)
-        )
-    if command.handler_removed and job.graph_flags and not job.terminal:
+        # Cancelling an approval denies it, so record who did. `put_decision` ignores graphs and
+        # loops.
+        denial = Decision(False, command.token_name, tx.now_ms)
+        approval_rows.put_decision(tx.db, job.number, denial)
+    is_unfinished_step = job.graph_flags and not job.terminal
+    if command.handler_removed and is_unfinished_step:
         # The step's handler no longer exists, so its graph must fail even if the step is optional.
         graph_rows.make_failure_fatal(tx.db, job.number)
     _, _, effects = cancel_all(
@@ -86,7 +87,7 @@ def cancel_all(
     """Cancel jobs in order. Parents must come first, so that they do not react to their children's cancellation.
 
     Args:
-        causes: Maps the number of each job to the run that replaces it.
+        causes: If newer runs replace the jobs, the replacing run for each job number.
         force: Whether to cancel clean-up steps too, and let no handler compensate.
         target: The number of the job that the request names, or 0. It is cancelled even if it is a
             clean-up step.
@@ -192,11 +193,15 @@ def _spare_cleanup(
         # The target waits only so that an outer graph's clean-up starts after the target's steps
         # have stopped. Without a limit, a step that never stops would keep it waiting forever, so
         # it uses the longest limit in its flow.
-        # The jobs are the target and its descendants, so there is only one flow.
-        flow = min(flows_with_cleanup)
-        infos = graph_rows.infos(tx.db, flow).values()
-        limits[target] = max(info.cleanup_limit_ms for _, info in infos)
+        flow = min(flows_with_cleanup)  # There is only one, as all the jobs are in the target.
+        limits[target] = _longest_cleanup_limit_ms(tx, flow)
     return spared, limits
+
+
+def _longest_cleanup_limit_ms(tx: Transaction, flow: int) -> int:
+    """Return the longest time that any graph in a flow allows for its clean-up."""
+    step_infos = graph_rows.infos(tx.db, flow).values()
+    return max(info.cleanup_limit_ms for _name, info in step_infos)
 
 
 def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
@@ -240,11 +245,9 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
       it has no clean-up.
     """
     job = tx.load(ref)
-    if (
-        job is None
-        or job.terminal
-        or not lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms)
-    ):
+    if job is None or job.terminal:
+        return []
+    if not lifecycle.has_expired(job.starts, job.expires_at_ms, tx.now_ms):
         return []
     if (definition := graph_rows.definitions(tx.db, [job.number]).get(job.number)) is None:
         # Every graph has a definition, so the database is damaged.
@@ -252,34 +255,52 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
     nodes = subtrees.descendants(tx, job)
     step = graph.step_of(definition)
     if job.awaits_slot:
-        messages = slot_timeouts.describe(tx, nodes)
-        effects = saving.save(tx, slots.time_out(job, messages.run, tx.now_ms))
-        _, _, cancel_effects = cancel_all(
-            tx, nodes, messages.other_steps, force=True, reasons=messages.failed_steps
-        )
-        return effects + cancel_effects
+        return _expire_slot_wait(tx, job, nodes)
     if job.graph_flags & CLEANING:
-        cleanup_awaits_slot = any(node.awaits_slot for node in nodes)
-        problem = (
-            cleanup.CLEANUP_TIMED_OUT_IN_LINE if cleanup_awaits_slot else cleanup.CLEANUP_TIMED_OUT
-        )
-        effects = saving.save(tx, cleanup.fail(job, [job.finish_message, problem], tx.now_ms))
-        _, _, cancel_effects = cancel_all(tx, nodes, problem, force=True)
-        return effects + cancel_effects
-    if not job.is_stopping:
-        _, _, cancel_effects = cancel_all(
-            tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True
-        )
-        return cancel_effects
-    # The graph is stopping, and some of its steps have ignored their cancellation.
-    if not step.cleanup_steps:
-        effects = saving.save(tx, cleanup.finish_stopped(job, tx.now_ms))
-        _, _, cancel_effects = cancel_all(
-            tx, [node for node in nodes if node.is_stopping], force=True
-        )
-        return effects + cancel_effects
-    tx.staged.graph_nodes.update(node.number for node in nodes if node.graph_flags & CLEANUP)
-    return saving.save(tx, cleanup.begin(job, step.cleanup_limit_ms, tx.now_ms))
+        return _expire_cleanup(tx, job, nodes)
+    if job.is_stopping:
+        return _expire_stop(tx, job, nodes, step)
+    _, _, effects = cancel_all(
+        tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True
+    )
+    return effects
+
+
+def _expire_slot_wait(tx: Transaction, job: Job, descendants: list[Job]) -> list[Effect]:
+    """Fail a graph that has waited too long for a concurrency slot, and cancel its descendants."""
+    messages = slot_timeouts.describe(tx, descendants)
+    effects = saving.save(tx, slots.time_out(job, messages.run, tx.now_ms))
+    _, _, cancel_effects = cancel_all(
+        tx, descendants, messages.other_steps, force=True, reasons=messages.failed_steps
+    )
+    return effects + cancel_effects
+
+
+def _expire_cleanup(tx: Transaction, job: Job, descendants: list[Job]) -> list[Effect]:
+    """Fail a graph whose clean-up has run out of time, and cancel its descendants."""
+    if any(node.awaits_slot for node in descendants):
+        problem = cleanup.CLEANUP_TIMED_OUT_IN_LINE
+    else:
+        problem = cleanup.CLEANUP_TIMED_OUT
+    effects = saving.save(tx, cleanup.fail(job, [job.finish_message, problem], tx.now_ms))
+    _, _, cancel_effects = cancel_all(tx, descendants, problem, force=True)
+    return effects + cancel_effects
+
+
+def _expire_stop(tx: Transaction, job: Job, descendants: list[Job], step: Step) -> list[Effect]:
+    """Make a stopping graph give up waiting for the steps that have ignored their cancellation.
+
+    The graph begins its clean-up. If it has no clean-up steps, it finishes, and so do the nested
+    graphs and loops that are still stopping. `step` is the graph's own definition.
+    """
+    if step.cleanup_steps:
+        cleanup_steps = (node.number for node in descendants if node.graph_flags & CLEANUP)
+        tx.staged.graph_nodes.update(cleanup_steps)  # These nodes are examined and started later.
+        return saving.save(tx, cleanup.begin(job, step.cleanup_limit_ms, tx.now_ms))
+    effects = saving.save(tx, cleanup.finish_stopped(job, tx.now_ms))
+    still_stopping = [node for node in descendants if node.is_stopping]
+    _, _, cancel_effects = cancel_all(tx, still_stopping, force=True)
+    return effects + cancel_effects
 
 
 def cancel_flow(tx: Transaction, command: CancelFlow) -> Applied:

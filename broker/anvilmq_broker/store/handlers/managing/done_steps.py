@@ -65,9 +65,10 @@ def _find_step(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -
             return jobs[number]
     number = root.number
     for key in name.split("."):
-        if not (rows := tx.db.run_rows("children_by_key", [(number, key)])):
+        rows = tx.db.run_rows("children_by_key", [(number, key)])
+        if not rows:
             return None
-        ((_, _, child, _),) = rows
+        [(_parent, _key, child, _created_ms)] = rows
         number = child
     return jobs.get(number)
 
@@ -131,14 +132,13 @@ def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Eff
         reset_job = changes.jobs[earlier.number]
         change = step_rules.complete(reset_job, result, tx.now_ms, content_type)
         has_error = earlier.finish_message and earlier.state is not State.COMPLETED
-        run_time_ms = (
-            max(earlier.finished_at_ms - earlier.started_at_ms, 0) if earlier.started_at_ms else 0
-        )
+        message = f"{note} after: {earlier.finish_message}" if has_error else note
+        run_time_ms = 0
+        if earlier.started_at_ms:
+            run_time_ms = max(earlier.finished_at_ms - earlier.started_at_ms, 0)
         job = replace(
             change.job,
-            finish_message=truncate_message(
-                f"{note} after: {earlier.finish_message}" if has_error else note
-            ),
+            finish_message=truncate_message(message),
             # The retry set HELD to make the step wait for its dependencies, which it no longer
             # needs to do.
             graph_flags=reset_job.graph_flags & ~HELD,

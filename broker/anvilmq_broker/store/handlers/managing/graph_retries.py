@@ -93,17 +93,24 @@ class StoredGraph:
             if name:
                 self._step_names[number] = name
                 self._steps[owner][name] = number
-        # By step, the steps that must run again if it does.
-        self._dependents: defaultdict[int, list[int]] = defaultdict(list)
-        for steps in self._steps.values():
-            cleanups = [number for number in steps.values() if self._step_infos[number].cleanup]
-            for number in steps.values():
-                # A graph must clean up again after any ordinary step runs again, so clean-up
-                # depends on every one.
-                if not self._step_infos[number].cleanup:
-                    self._dependents[number] += cleanups
-                for name in self._step_infos[number].depends_on:
-                    self._dependents[steps[name]].append(number)
+        self._dependents = self._index_dependents()
+
+    def _index_dependents(self) -> defaultdict[int, list[int]]:
+        """Map each step to the steps that directly depend on it, and so must run again if it does.
+
+        Clean-up steps count as depending on every ordinary step of their graph.
+        """
+        dependents: defaultdict[int, list[int]] = defaultdict(list)
+        for steps_by_name in self._steps.values():  # One mapping per graph.
+            numbers = steps_by_name.values()
+            cleanups = [number for number in numbers if self._step_infos[number].cleanup]
+            for number in numbers:
+                info = self._step_infos[number]
+                if not info.cleanup:
+                    dependents[number] += cleanups
+                for name in info.depends_on:
+                    dependents[steps_by_name[name]].append(number)
+        return dependents
 
     def plan(
         self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False
@@ -116,11 +123,7 @@ class StoredGraph:
             allowed: The queue patterns that the caller may access, or None for all queues.
             restart: Whether the targets start from scratch, like the steps downstream of them.
         """
-        queues = [
-            *(job.queue for job in self.jobs.values()),
-            *(info.queue for info in self._step_infos.values()),
-        ]
-        if (rejection := queue_scope.check_queues(set(queues), allowed)) is not None:
+        if (rejection := self._check_queues(allowed)) is not None:
             return rejection
         for target in targets:
             if (rejection := self._check_retained(target)) is not None:
@@ -133,15 +136,12 @@ class StoredGraph:
 
         # A restarted node starts from scratch, so its descendants are deleted. The other nodes keep
         # their progress.
-        restarted = self._restarted(chosen, chosen_and_ancestors, targets if restart else ())
+        forced_restarts = targets if restart else ()
+        restarted = self._restarted(chosen, chosen_and_ancestors, forced_restarts)
         removed = self._descendants(restarted)
-        reopened = {number for number in chosen_and_ancestors if self.jobs[number].terminal}
         removed_numbers = {job.number for job in removed}
-        still_stored = self.jobs.keys()  # Retention may have deleted some steps.
-        affected = ((chosen | reopened | restarted) & still_stored) - removed_numbers
-        candidates = [self.jobs[number] for number in sorted(affected)]
-        # A step that is still waiting for its dependencies has nothing to reset.
-        to_reset = [job for job in candidates if _has_progressed(job)]
+        reopened = {number for number in chosen_and_ancestors if self.jobs[number].terminal}
+        to_reset = self._jobs_to_reset(chosen | reopened | restarted, removed_numbers)
         if (rejection := self._check_idle(to_reset, removed)) is not None:
             return rejection
         start_options = {
@@ -155,23 +155,45 @@ class StoredGraph:
         )
         if isinstance(templates, Rejection):
             return templates
-        # A root without a template of its own can still have steps that run templates.
-        nesting_steps = {
-            number: [step for step in self._steps[number].values() if self._kind(step) in _NESTING]
-            for number, template in templates.items()
-            if template is None and self._kind(number) is StepKind.ROOT
-        }
+        nesting_steps = self._nesting_steps(templates)
         runs = self._reopened_runs(job for job in to_reset if job.number not in restarted)
         children_first = to_reset[::-1]
         return Reset(
-            children_first,
-            start_options,
-            removed,
-            templates,
-            nesting_steps,
-            frozenset(chosen_and_ancestors),
-            runs,
+            jobs=children_first,
+            restarted=start_options,
+            removed=removed,
+            templates=templates,
+            nesting_steps=nesting_steps,
+            graphs=frozenset(chosen_and_ancestors),
+            reopened=runs,
         )
+
+    def _check_queues(self, allowed: list[str] | None) -> Rejection | None:
+        """Reject a retry unless the `allowed` patterns cover the queue of every job and step."""
+        queues = [
+            *(job.queue for job in self.jobs.values()),
+            *(info.queue for info in self._step_infos.values()),
+        ]
+        return queue_scope.check_queues(set(queues), allowed)
+
+    def _jobs_to_reset(self, affected: set[int], removed: set[int]) -> list[Job]:
+        """Return the affected jobs that need a reset, oldest first, except those being removed."""
+        still_stored = affected & self.jobs.keys()  # Retention may have deleted some steps.
+        candidates = [self.jobs[number] for number in sorted(still_stored - removed)]
+        # A step that is still waiting for its dependencies has nothing to reset.
+        return [job for job in candidates if _has_progressed(job)]
+
+    def _nesting_steps(self, templates: Mapping[int, Template | None]) -> dict[int, list[int]]:
+        """Map each root that has no template of its own to those of its steps that may run one.
+
+        `templates` has the template of each resumed graph, or None, by job number.
+        """
+        nesting_steps = {}
+        for number, template in templates.items():
+            if template is None and self._kind(number) is StepKind.ROOT:
+                steps = self._steps[number].values()
+                nesting_steps[number] = [step for step in steps if self._kind(step) in _NESTING]
+        return nesting_steps
 
     def plan_with_done(
         self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None
@@ -336,10 +358,13 @@ class StoredGraph:
                 continue
             name = self._template_name(number)
             current = find_template(name) if name else None
-            if name and (rejection := self._check_version(number, name, current)) is not None:
-                return rejection
+            if name:
+                rejection = self._check_version(number, name, current)
+                if rejection is not None:
+                    return rejection
             templates[number] = None if inherits_pin else current
-            if inherits_pin or (current and current.spec.pins_runs):
+            has_own_pin = current and current.spec.pins_runs
+            if inherits_pin or has_own_pin:
                 pinned.add(number)
                 rejection = self._check_steps_defined(number, name, current, yet_to_run)
                 if rejection is not None:

@@ -47,31 +47,40 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
 
 
 def _run_step(tx: Transaction, queue: Queue, command: BulkBatch) -> Applied:
+    """Verify or delete the queue's next batch of jobs, depending on which pass the cursor is in."""
     if (owner := tx.controls(queue).owner) is not None:
         return Applied(rejections.owned_by_crd(queue.name, owner, "delete", "queue"), [])
     if not command.force:
+        # One active job is enough to reject the request.
         active = tx.db.run("oldest_jobs_in_state", queue.id, int(State.ACTIVE), 0, 1)
         if active:
             (job,) = tx.load_many([number for number, *_ in active])
             return Applied(rejections.job_active(job), [])
     if command.cursor is None or not command.cursor.verified:
         return Applied(_verify(tx, command), [])
-    trees, cursor = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS)).load_subtrees(
-        tx
-    )
+    return _delete_batch(tx, queue, command)
+
+
+def _delete_batch(tx: Transaction, queue: Queue, command: BulkBatch) -> Applied:
+    """Pause the queue and delete its next batch of jobs. After the last, delete the queue too."""
+    selection = bulk_selection.select(tx, command, min(command.limit, MAX_JOBS))
+    trees, cursor = selection.load_subtrees(tx)
     if (rejection := _check(trees, command)) is not None:
         return Applied(rejection, [])
     current = tx.controls(queue)
     paused = current if current.paused_at_ms else controls.pause(current, _PAUSE_REASON, tx.now_ms)
+    # The queue counts as obliterated only after the last batch.
     effects = settings.save(tx, queue, replace(paused, obliterated=False))
-    jobs = (
-        trees.without(removals.keep_for_parents(tx, trees.tops))
-        if command.keep_for_parent
-        else trees.jobs
-    )
+    if command.keep_for_parent:
+        kept = removals.keep_for_parents(tx, trees.tops)
+        jobs = trees.without(kept)
+    else:
+        jobs = trees.jobs
     effects += removals.delete_all(tx, jobs) + administered(command.action, jobs)
-    if cursor is None and (_delete_keys(tx, queue) or gate.delete_empty(tx, queue, MAX_KEYS)):
-        cursor = command.cursor
+    if cursor is None:  # No jobs are left to delete.
+        may_have_more_rows = _delete_keys(tx, queue) or gate.delete_empty(tx, queue, MAX_KEYS)
+        if may_have_more_rows:
+            cursor = command.cursor  # Repeat this batch, to delete more keys or groups.
     if cursor is None:
         effects += settings.forget(tx, queue)
     return Applied(BulkResult(len(jobs), next=cursor), effects)

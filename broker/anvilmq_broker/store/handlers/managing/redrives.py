@@ -49,29 +49,45 @@ def redrive_job(tx: Transaction, command: RedriveJob, *, in_bulk: bool = False) 
 def skipped_failures(
     tx: Transaction, command: BulkBatch, letters: list[int]
 ) -> tuple[dict[int, JobRef], dict[int, JobRef]]:
-    """Map the follow-up jobs that the command must skip to their failed jobs: the handled ones, and the compensated ones.
+    """Find the dead letters that a bulk redrive must skip. `letters` are their job numbers.
 
-    Only a dry run returns handled failures. A real run checks each one when its turn comes, in
-    `redrive_job`.
+    Returns:
+        Two mappings from a letter's number to the failed job that it reports. The first has the
+        failures that a workflow has already handled. Only a dry run fills it, because a real run
+        checks each letter in `redrive_job`. The second has the jobs that may have undone their
+        work, and is filled only if the command sets `skip_compensated`.
     """
-    if not ((command.skip_compensated or command.dry_run) and letters):
+    needs_check = command.skip_compensated or command.dry_run
+    if not needs_check or not letters:
         return {}, {}
-    refs = {
-        number: chain[-1].ref
-        if chain
-        else dead_letters.failed_ref(records.bodies_of(tx.db, [number])[number], chain)
-        for number, chain in records.chains_of(tx.db, letters).items()
-    }
-    jobs = tx.load_many(sorted({ref.number for ref in refs.values() if ref}))
-    jobs = [job for job in jobs if queue_scope.allowed(job.queue, command.filter.allowed)]
-    unhandled = bulk_selection.without_handled(tx, jobs)
+    refs = _failed_refs(tx, letters)
+    failed_jobs = tx.load_many(sorted({ref.number for ref in refs.values() if ref}))
+    allowed = command.filter.allowed
+    accessible = [job for job in failed_jobs if queue_scope.allowed(job.queue, allowed)]
+    unhandled = bulk_selection.without_handled(tx, accessible)
     resumable = bulk_selection.without_compensated(tx, command, unhandled)
 
-    def dropped(before: list[Job], after: list[Job]) -> dict[int, JobRef]:
-        failed = {job.ref for job in before} - {job.ref for job in after}
-        return {number: ref for number in letters if (ref := refs[number]) and ref in failed}
+    def letters_of_excluded_jobs(before: list[Job], after: list[Job]) -> dict[int, JobRef]:
+        excluded = {job.ref for job in before} - {job.ref for job in after}
+        return {number: ref for number in letters if (ref := refs[number]) and ref in excluded}
 
-    return dropped(jobs, unhandled) if command.dry_run else {}, dropped(unhandled, resumable)
+    handled = letters_of_excluded_jobs(accessible, unhandled) if command.dry_run else {}
+    compensated = letters_of_excluded_jobs(unhandled, resumable)
+    return handled, compensated
+
+
+def _failed_refs(tx: Transaction, letters: list[int]) -> dict[int, JobRef | None]:
+    """Map each dead letter's job number to the failed job that it reports, or None if unknown."""
+    refs: dict[int, JobRef | None] = {}
+    # A chain lists the failures that led to a letter, with the latest last.
+    for number, chain in records.chains_of(tx.db, letters).items():
+        if chain:
+            refs[number] = chain[-1].ref
+        else:
+            # Without a chain, only the letter's headers can identify the failed job.
+            body = records.bodies_of(tx.db, [number])[number]
+            refs[number] = dead_letters.failed_ref(body, chain)
+    return refs
 
 
 def _redrive(

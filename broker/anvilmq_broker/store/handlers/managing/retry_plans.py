@@ -78,10 +78,10 @@ def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
     if job is None:
         return rejections.job_not_found(command.ref)
     is_running = job.token is not None
-    is_held_and_idle = job.on_hold and not is_running
-    # `if_state` is the finished state that the job must be in, or 0 for any. A held job never meets
-    # that condition.
-    if is_held_and_idle and command.restart and not command.if_state:
+    is_on_hold_and_idle = job.on_hold and not is_running
+    # `if_state` is the finished state that the job must be in, or 0 for any. A job on hold is
+    # unfinished, so it cannot meet such a condition.
+    if is_on_hold_and_idle and command.restart and not command.if_state:
         # An unfinished job still has its unique keys and its run's slot, so the checks in `build`
         # are not needed.
         restart = _restart(tx, job, command.allowed)
@@ -90,6 +90,11 @@ def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
         return rejections.job_state(job, "finished jobs")
     if command.if_state not in (0, job.state):
         return rejections.job_state(job, f"{State(command.if_state).name.lower()} jobs")
+    return _for_finished_job(tx, job, command)
+
+
+def _for_finished_job(tx: Transaction, job: Job, command: RetryJob) -> Plan | Rejection:
+    """Plan the retry of a finished job or graph node. With `restart`, it starts from scratch."""
     if job.graph_flags:
         assert job.flow is not None
         reset = StoredGraph(tx, job.flow).plan([job], command.allowed, restart=command.restart)
@@ -137,9 +142,8 @@ def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
         return rejections.graph_incomplete(first)
     if command.done is not None:
         return _for_done_steps(tx, nodes, command, command.done)
-    return build(
-        tx, [StoredGraph(tx, command.flow, nodes).plan([first], command.allowed)], command.allowed
-    )
+    reset = StoredGraph(tx, command.flow, nodes).plan([first], command.allowed)
+    return build(tx, [reset], command.allowed)
 
 
 def _for_tree(tx: Transaction, nodes: list[Job], command: RetryFlow) -> Plan | Rejection:

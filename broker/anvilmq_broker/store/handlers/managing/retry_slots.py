@@ -80,23 +80,38 @@ def plan(
     if rejection is not None:
         return rejection
     retried_graphs = {number for reset in resets for number in reset.graphs}
-    needed: dict[int, Job] = {}  # By run, the first job that makes it need its slot at once.
-    warnings: dict[str, None] = {}  # An ordered set.
-    for job in handler_jobs:
-        for number in ancestry.above(job.number):
-            limit = runs.missing_slot(number)
-            if limit is None:
-                continue
-            if number in retried_graphs:
-                needed.setdefault(number, job)
-            else:
-                # Only a job inside the run is retried. The run itself is not reopened, so it takes
-                # no slot.
-                warnings[_describe_overlap(limit)] = None
+    needed, warnings = _find_needed_slots(handler_jobs, ancestry, runs, retried_graphs)
     if (rejection := runs.check_room(needed, reopened)) is not None:
         return rejection
     taken = [(runs.jobs[number], runs.limits[number]) for number in sorted(needed)]
-    return SlotPlan(runs.renewals, taken, tuple(warnings))
+    return SlotPlan(runs.renewals, taken, warnings)
+
+
+def _find_needed_slots(
+    handler_jobs: Sequence[Job], ancestry: Ancestry, runs: _Runs, retried_graphs: set[int]
+) -> tuple[dict[int, Job], tuple[str, ...]]:
+    """Find the runs that lack a slot, although a retried job inside them would start immediately.
+
+    Args:
+        handler_jobs: The retried jobs that a handler added or called, which cannot wait.
+        retried_graphs: The numbers of the graphs that are part of the retry.
+
+    Returns:
+        The retried runs that must take a slot at once, by number, each with the first such job.
+        The second value has warnings about the other runs, whose jobs will run without a slot.
+    """
+    needed: dict[int, Job] = {}
+    warnings: dict[str, None] = {}  # An ordered set.
+    for job in handler_jobs:
+        for ancestor in ancestry.above(job.number):
+            limit = runs.missing_slot(ancestor)
+            if limit is None:
+                continue
+            if ancestor in retried_graphs:
+                needed.setdefault(ancestor, job)
+            else:
+                warnings[_describe_overlap(limit)] = None
+    return needed, tuple(warnings)
 
 
 def _cannot_wait(job: Job) -> bool:
@@ -158,11 +173,11 @@ class _Runs:
             # take.
             if current is None or definition_scopes.check_template(db, name, allowed) is not None:
                 continue
-            rendered = (
-                run_limits.render(db, current.spec, numbers) if current.spec.concurrency else {}
-            )
+            new_limits: Mapping[int, RunLimit | Rejection] = {}
+            if current.spec.concurrency:
+                new_limits = run_limits.render(db, current.spec, numbers)
             for number in numbers:
-                new = rendered.get(number)
+                new = new_limits.get(number)  # None if the template has no limit now.
                 if isinstance(new, Rejection):
                     return rejections.limit_does_not_fit(name, new.message)
                 old = self.limits.pop(number, None)
@@ -245,15 +260,17 @@ def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
         if number in renewals:
             step = replace(step, concurrency=renewals[number].new)
         # Items and nested steps get their headers from these definitions.
-        job = replace(
-            node.job,
-            headers=slot_rules.renew_headers(node.job.headers, header_changes.get(number, {})),
-        )
-        tx.db.run(
-            "set_graph_definition", number, *graph_rows.encode(replace(node, step=step, job=job))
-        )
-    if not header_changes:
-        return
+        headers = slot_rules.renew_headers(node.job.headers, header_changes.get(number, {}))
+        renewed = replace(node, step=step, job=replace(node.job, headers=headers))
+        tx.db.run("set_graph_definition", number, *graph_rows.encode(renewed))
+    if header_changes:
+        _update_job_headers(tx, header_changes)
+
+
+def _update_job_headers(
+    tx: Transaction, header_changes: Mapping[int, dict[str, str | None]]
+) -> None:
+    """Apply header changes, given by job number, to stored jobs. A None value removes a header."""
     rows = []
     for number, packed in tx.db.run_each("get_headers", sorted(header_changes)):
         headers = slot_rules.renew_headers(job_rows.unpack_strings(packed), header_changes[number])
