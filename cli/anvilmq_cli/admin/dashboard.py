@@ -94,11 +94,7 @@ async def dashboard(
 
     from anvilmq_common.install import missing_dependency
 
-    for name in allowed_hosts or ():
-        if not re.fullmatch(r"[A-Za-z0-9*._-]+", name):
-            raise exits.UsageError(
-                "--allowed-host", f"must be a host name without a scheme or port, got {name!r}"
-            )
+    _check_allowed_hosts(allowed_hosts or [])
     try:
         from anvilmq_dashboard import server
         from anvilmq_dashboard.presentation import log_links
@@ -108,25 +104,15 @@ async def dashboard(
         raise exits.CommandExit(
             exits.FAILED, f"error: {missing_dependency(error, 'dashboard')}"
         ) from error
-    if not PATTERN.fullmatch(base_path := base_path.rstrip("/")):
+    base_path = base_path.rstrip("/")
+    if not PATTERN.fullmatch(base_path):
         raise exits.UsageError("--base-path", f"must be a path such as /anvilmq, got {base_path!r}")
     if log_url and not log_links.PATTERN.fullmatch(log_url):
         raise exits.UsageError(
             "--log-url", "must be a URL without spaces, such as https://logs.example.com/?pod={pod}"
         )
-    try:
-        networks = [ipaddress.ip_network(text, strict=False) for text in trusted_proxies or ()]
-    except ValueError as error:
-        raise exits.UsageError(
-            "--trusted-proxy", f"{error}; use a form such as 10.0.0.0/16"
-        ) from error
-    lacks_proxy = token_header != "Authorization" and not networks
-    if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or lacks_proxy:
-        raise exits.UsageError(
-            "--token-header", "must be a header name, and requires --trusted-proxy"
-        )
-    if not re.fullmatch(r"[A-Za-z0-9-]+", groups_header):
-        raise exits.UsageError("--groups-header", f"must be a header name, got {groups_header!r}")
+    networks = _parse_trusted_proxies(trusted_proxies or [])
+    _check_proxy_headers(token_header, groups_header, has_proxy=bool(networks))
     groups = _parse_group_tokens(group_tokens or [], has_proxy=bool(networks))
     broker = cli.resolve_connection().read_settings()
     try:
@@ -155,6 +141,36 @@ async def dashboard(
         cli.terminal.flush()
         cli.terminal.note("Open this URL in a browser. Press Ctrl-C to stop.")
         await stopped.wait()
+
+
+def _check_allowed_hosts(names: list[str]) -> None:
+    """Raise UsageError if an --allowed-host value is not a plain or wildcard host name."""
+    for name in names:
+        if not re.fullmatch(r"[A-Za-z0-9*._-]+", name):
+            raise exits.UsageError(
+                "--allowed-host", f"must be a host name without a scheme or port, got {name!r}"
+            )
+
+
+def _parse_trusted_proxies(texts: list[str]) -> list[ipaddress.IPv4Network | ipaddress.IPv6Network]:
+    """Parse the --trusted-proxy values as networks. Raises UsageError if one is invalid."""
+    try:
+        return [ipaddress.ip_network(text, strict=False) for text in texts]
+    except ValueError as error:
+        raise exits.UsageError(
+            "--trusted-proxy", f"{error}; use a form such as 10.0.0.0/16"
+        ) from error
+
+
+def _check_proxy_headers(token_header: str, groups_header: str, *, has_proxy: bool) -> None:
+    """Raise UsageError for an invalid header name, or a custom token header without a proxy."""
+    lacks_proxy = token_header != "Authorization" and not has_proxy
+    if not re.fullmatch(r"[A-Za-z0-9-]+", token_header) or lacks_proxy:
+        raise exits.UsageError(
+            "--token-header", "must be a header name, and requires --trusted-proxy"
+        )
+    if not re.fullmatch(r"[A-Za-z0-9-]+", groups_header):
+        raise exits.UsageError("--groups-header", f"must be a header name, got {groups_header!r}")
 
 
 def _parse_group_tokens(texts: list[str], *, has_proxy: bool) -> list[tuple[str, Path]]:

@@ -23,7 +23,7 @@ from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
-from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
+from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest, Queue
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
 
 _MAX_CLOCK_SKEW_MS: Final = 2_000
@@ -282,6 +282,7 @@ async def _check_storage(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
 
 
 async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
+    """Yield findings about unhealthy queues, blocked jobs and long waits in groups."""
     request = ListQueuesRequest(count_due_as_waiting=True)
     queues = [
         queue
@@ -289,33 +290,40 @@ async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
         for queue in page.queues
     ]
     conditions = {queue.queue: health.queue_conditions(queue) for queue in queues}
-    for condition, (check, healthy, problem, remedy) in _QUEUE_CHECKS.items():
-        if names := [name for name, current in conditions.items() if condition in current]:
-            yield Finding(check, "warning", f"{problem}: {_list_names(names)}", remedy)
-        elif healthy:
-            yield Finding(check, "ok", healthy)
-    for queue in [queue for queue in queues if "blocked" in conditions[queue.queue]][:_MAX_NAMES]:
-        cause = job_reasons.describe_blocked(queue.blocked)
-        if queue.blocked.reason == "Held":
-            detail = f"Job {queue.blocked.job_id} is held, because {queue.blocked.message}"
-            yield Finding("blocked", "warning", f"at least one job is held: {queue.queue}", detail)
-            continue
-        yield Finding(
-            "blocked",
-            "warning",
-            f"a running job is blocked: {queue.queue}",
-            f"Its worker reports {cause}",
-        )
+    for condition, (check, healthy_text, problem_text, remedy) in _QUEUE_CHECKS.items():
+        affected = [name for name, current in conditions.items() if condition in current]
+        if affected:
+            yield Finding(check, "warning", f"{problem_text}: {_list_names(affected)}", remedy)
+        elif healthy_text:  # A check without this text reports only problems.
+            yield Finding(check, "ok", healthy_text)
+    with_blocked_jobs = [queue for queue in queues if "blocked" in conditions[queue.queue]]
+    for queue in with_blocked_jobs[:_MAX_NAMES]:
+        yield _blocked_job_warning(queue)
     with_held_groups = [queue for queue in queues if "group_held" in conditions[queue.queue]]
     for queue in with_held_groups[:_MAX_NAMES]:
-        wait = queue.group_wait
-        detail = f"jobs have waited {time_text.short(wait.age_ms)} behind job {wait.holder_job_id} in group {wait.group_id!r}"
-        yield Finding(
-            "groups",
-            "warning",
-            f"{detail}: {queue.queue}",
-            f"Run `anvilmq job why {wait.holder_job_id}`.",
-        )
+        yield _group_wait_warning(queue)
+
+
+def _blocked_job_warning(queue: Queue) -> Finding:
+    """Return the warning for a queue with a job that is on hold, or is running but blocked."""
+    blocked = queue.blocked
+    if blocked.reason == "Held":
+        explanation = f"Job {blocked.job_id} is held, because {blocked.message}"
+        detail = f"at least one job is held: {queue.queue}"
+    else:
+        explanation = f"Its worker reports {job_reasons.describe_blocked(blocked)}"
+        detail = f"a running job is blocked: {queue.queue}"
+    return Finding("blocked", "warning", detail, explanation)
+
+
+def _group_wait_warning(queue: Queue) -> Finding:
+    """Return the warning for a queue in which one job keeps the rest of its group waiting."""
+    wait = queue.group_wait
+    detail = (
+        f"jobs have waited {time_text.short(wait.age_ms)} behind job {wait.holder_job_id} "
+        f"in group {wait.group_id!r}: {queue.queue}"
+    )
+    return Finding("groups", "warning", detail, f"Run `anvilmq job why {wait.holder_job_id}`.")
 
 
 async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:

@@ -87,17 +87,22 @@ def _manifest_files(terminal: Terminal, settings: Settings) -> Iterator[tuple[st
 
 
 def _is_manifest_file(path: Path, data: bytes) -> bool:
-    """Return False for a YAML file that Argo CD ignores, because it neither starts with a manifest nor resembles one."""
+    """Return whether a file may hold Kubernetes resources, rather than YAML that Argo CD ignores.
+
+    A JSON file always counts. A YAML file counts if its text has the keys of a manifest, or if its
+    first document has a `kind`.
+    """
     if path.suffix == ".json":
         return True
     if all(key in data for key in (b"apiVersion:", b"kind:", b"metadata:")):
         return True
     try:
-        return any("kind" in document for document in cronjob_files.parse(data, str(path), [])[:1])
+        parsed = cronjob_files.parse(data, str(path), duplicates=[])
     except UsageError:
         # A file that the plugin cannot parse may still hold resources, which must not be pruned
         # silently.
         return b"apiVersion" in data and b"kind" in data
+    return bool(parsed) and "kind" in parsed[0]
 
 
 def _output(*command: str, stdin: bytes = b"") -> bytes:

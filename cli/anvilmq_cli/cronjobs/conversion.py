@@ -231,10 +231,12 @@ class Conversion:
         return self._options.suspend or self._spec.suspend or never_starts
 
     def _job_template(self) -> Manifest:
+        """Return the scheduler's job options, and warn if retries will behave differently."""
         retries = self._clamp(f"{_JOB}.backoffLimit", self._job.backoff_limit, 0, _MAX_ATTEMPTS - 1)
-        template: Manifest = (
-            {"queue": self.queue_name, "name": self.name} if self._options.pool else {}
-        )
+        template: Manifest = {}
+        if self._options.pool:
+            template["queue"] = self.queue_name
+            template["name"] = self.name
         template["maxAttempts"] = retries + 1
         if retries:
             template["backoff"] = dict(_BACKOFF)
@@ -245,11 +247,9 @@ class Conversion:
             "emptyDir" in volume or "ephemeral" in volume for volume in self._pod.volumes
         )
         has_several_containers = len(self._pod.containers) + len(self._pod.init_containers) > 1
-        if (
-            retries
-            and self._pod.restart_policy == "OnFailure"
-            and (keeps_state or has_several_containers)
-        ):
+        # With OnFailure, Kubernetes restarts only the failed container, in the same pod.
+        retried_in_same_pod = retries > 0 and self._pod.restart_policy == "OnFailure"
+        if retried_in_same_pod and (keeps_state or has_several_containers):
             self._warn(
                 f"{_JOB}.template.spec.restartPolicy",
                 "a retry now uses a new pod, so every container runs again and temporary volumes start empty",

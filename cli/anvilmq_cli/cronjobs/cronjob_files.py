@@ -164,8 +164,12 @@ class Input(msgspec.Struct, frozen=True):
 
 
 def read(paths: Iterable[str], terminal: Terminal) -> Input:
-    """Read every file. Raises UsageError if one cannot be parsed."""
-    result, first_seen = Input(), dict[tuple[str, str], str]()
+    """Collect the CronJobs in the files, with an error for each invalid or repeated one.
+
+    Other documents are only counted, by kind. Raises UsageError if a file cannot be parsed.
+    """
+    result = Input()
+    first_seen: dict[tuple[str, str], str] = {}  # By namespace and name, the CronJob's file.
     for path in paths:
         file_name = files.display_name(path)
         duplicates: list[str] = []
@@ -174,7 +178,7 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
         for position, document in enumerate(_with_template_objects(parsed, file_name), start=1):
             if not is_cronjob(document):
                 kind = str(document.get("kind") or "without a kind")
-                if kind == "CronJob":
+                if kind == "CronJob":  # Its apiVersion is not one that the importer reads.
                     kind = f"{kind} of {document.get('apiVersion')}"
                 result.other_kinds[kind] += 1
                 continue
@@ -198,25 +202,37 @@ def read(paths: Iterable[str], terminal: Terminal) -> Input:
 def _with_template_objects(
     parsed: list[dict[str, Any]], file_name: str
 ) -> Iterator[dict[str, Any]]:
-    """Replace each OpenShift Template with the objects that it contains."""
+    """Yield the documents, replacing each OpenShift Template with the objects that it contains.
+
+    Raises UsageError if a CronJob in a Template uses one of the Template's parameters.
+    """
     for document in parsed:
         if document.get("kind") != "Template" or not isinstance(document.get("objects"), list):
             yield document
             continue
-        names = [
-            item.get("name") for item in document.get("parameters") or () if isinstance(item, dict)
-        ]
+        parameters = document.get("parameters") or ()
+        names = [parameter.get("name") for parameter in parameters if isinstance(parameter, dict)]
         for item in document["objects"]:
             if not isinstance(item, dict):
                 continue
-            if not is_cronjob(item):
-                yield item
-                continue
-            text = str(item)
-            if any(f"${{{name}}}" in text or f"${{{{{name}}}}}" in text for name in names):
-                message = "a CronJob in this OpenShift Template uses parameters; import the output of `oc process -f`"
+            if is_cronjob(item) and _uses_parameters(item, names):
+                message = (
+                    "a CronJob in this OpenShift Template uses parameters; "
+                    "import the output of `oc process -f`"
+                )
                 raise UsageError("", f"{file_name}: {message}")
             yield item
+
+
+def _uses_parameters(manifest: dict[str, Any], names: list[Any]) -> bool:
+    """Return whether a manifest contains ${NAME} or ${{NAME}} for any of these parameter names."""
+    text = str(manifest)
+    for name in names:
+        string_reference = "${" + str(name) + "}"
+        value_reference = "${{" + str(name) + "}}"
+        if string_reference in text or value_reference in text:
+            return True
+    return False
 
 
 def parse(data: bytes, file_name: str, duplicates: list[str]) -> list[dict[str, Any]]:

@@ -33,19 +33,44 @@ _Lint = Callable[[str, str], list[str]]
 
 
 def run(terminal: Terminal, paths: list[str], options: Options) -> int:
-    """Print the resources and return the exit code. Nothing is printed if any CronJob is invalid."""
+    """Convert the CronJobs in the files, print the resulting resources, and return the exit code.
+
+    No resources are printed if any CronJob is invalid. A valid CronJob that cannot be converted is
+    left out with a warning, and makes the exit code FAILED.
+    """
     parsed = cronjob_files.read(paths, terminal)
-    others = ", ".join(f"{count} {kind}" for kind, count in sorted(parsed.other_kinds.items()))
+    ignored = ", ".join(f"{count} {kind}" for kind, count in sorted(parsed.other_kinds.items()))
     if not parsed.sources and not parsed.errors:
+        file_names = ", ".join(map(files.display_name, paths))
         reason = (
-            f"only {others}" if others else "check the namespace and the command that produced it"
+            f"only {ignored}" if ignored else "check the namespace and the command that produced it"
         )
-        raise exits.UsageError(
-            "", f"no CronJobs in {', '.join(map(files.display_name, paths))}; {reason}"
-        )
+        raise exits.UsageError("", f"no CronJobs in {file_names}; {reason}")
     for warning in parsed.warnings:
         terminal.error(f"warning: {warning}")
-    lint, errors = load_lint(terminal, options.time_zone), list(parsed.errors)
+    conversions = _convert_all(terminal, parsed, options)
+    is_unicode = terminal.stdout.encoding.lower().startswith("utf")
+    conversions.sort(key=lambda conversion: (conversion.namespace, conversion.name))
+    resources = (
+        _pooled(conversions, options.pool)
+        if options.pool
+        else (conversion.scheduler for conversion in conversions)
+    )
+    terminal.write(yaml_text.dump_manifests(resources, allow_unicode=is_unicode))
+    _print_caveats(terminal, conversions, options)
+    summary = f"imported {len(conversions)} of {len(parsed.sources)} CronJobs"
+    if ignored:
+        summary += f"; ignored {ignored}"
+    terminal.note(summary)
+    return exits.SUCCESS if len(conversions) == len(parsed.sources) else exits.FAILED
+
+
+def _convert_all(
+    terminal: Terminal, parsed: cronjob_files.Input, options: Options
+) -> list[Conversion]:
+    """Convert the supported CronJobs and print warnings. Raises CommandExit if any is invalid."""
+    lint = load_lint(terminal, options.time_zone)
+    errors = list(parsed.errors)
     conversions: list[Conversion] = []
     for source in parsed.sources:
         try:
@@ -63,14 +88,11 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
         terminal.error(f"error: {message}")
     if errors:
         raise exits.CommandExit(exits.USAGE, "nothing was imported")
-    is_unicode = terminal.stdout.encoding.lower().startswith("utf")
-    conversions.sort(key=lambda conversion: (conversion.namespace, conversion.name))
-    resources = (
-        _pooled(conversions, options.pool)
-        if options.pool
-        else (item.scheduler for item in conversions)
-    )
-    terminal.write(yaml_text.dump_manifests(resources, allow_unicode=is_unicode))
+    return conversions
+
+
+def _print_caveats(terminal: Terminal, conversions: list[Conversion], options: Options) -> None:
+    """Print notes on how the imported resources will behave differently from the CronJobs."""
     for field, difference in common_differences(conversions).items():
         terminal.note(f"unlike a CronJob: {field}: {difference}")
     if options.pool:
@@ -84,10 +106,6 @@ def run(terminal: Terminal, paths: list[str], options: Options) -> int:
             f"no time zone is set in {without_zone} of the CronJobs, so UTC applies; "
             "use --time-zone if the cluster's control plane has another zone"
         )
-    terminal.note(
-        f"imported {len(conversions)} of {len(parsed.sources)} CronJobs{f'; ignored {others}' if others else ''}"
-    )
-    return exits.SUCCESS if len(conversions) == len(parsed.sources) else exits.FAILED
 
 
 def load_lint(terminal: Terminal, default_zone: str) -> _Lint:

@@ -89,7 +89,10 @@ class _Converter:
         self._lint = importing.load_lint(terminal, options.time_zone)
 
     def convert(self, manifest: Manifest, file_name: str) -> Manifest:
-        """Return a CronJob's replacement, or else the manifest itself. Raises UsageError."""
+        """Return the JobScheduler that replaces a CronJob. Raises UsageError if it is invalid.
+
+        Other manifests, and CronJobs that cannot be converted, are returned unchanged.
+        """
         if not cronjob_files.is_cronjob(manifest):
             return manifest
         name = cronjob_files.qualified_name(manifest)
@@ -98,8 +101,10 @@ class _Converter:
             self._check_included(manifest, name)
             source = cronjob_files.to_source(where, manifest)
             pod = source.cronjob.spec.job_template.spec.template.spec
-            # Helm can drop such a field from a CronJob, which then works.
-            for problem in cronjob_files.misplaced_fields(pod):
+            # An unknown pod field would stop a JobScheduler's runs from starting. The CronJob may
+            # still work, because the field can be dropped when Helm installs it.
+            problem = next(cronjob_files.misplaced_fields(pod), None)
+            if problem is not None:
                 raise Unsupported(problem)
             conversion = Conversion(source, self._options)
             warnings = [

@@ -130,35 +130,56 @@ def _progress(step: FlowStep, start: int, length: int, now_ms: int) -> tuple[str
 
 
 def _details(step: FlowStep, finished: set[tuple[str, ...]], now_ms: int) -> str:
-    job, info, decision = step.job, step.node.step, step.node.decision
-    template = f"template {info.template}" if info.template and not step.is_item else ""
-    facts = ["clean-up" if info.cleanup else "", template, step.items, _deadline(step.node, now_ms)]
+    """Return the text of a step's DETAILS column. `finished` has the paths of finished steps."""
+    info = step.node.step
+    facts = []  # Empty strings are dropped at the end.
+    if info.cleanup:
+        facts.append("clean-up")
+    if info.template and not step.is_item:
+        facts.append(f"template {info.template}")
+    facts += [step.items, _deadline(step.node, now_ms)]
     if step.node.HasField("decision"):
-        facts.append(
-            f"{flow_steps.describe_decision(decision)} at {time_text.iso(decision.decided_at_ms // 1_000 * 1_000)}"
-        )
-    waiting: list[str] = []
+        decision = step.node.decision
+        description = flow_steps.describe_decision(decision)
+        facts.append(f"{description} at {_iso_seconds(decision.decided_at_ms)}")
+    facts += _explain_phase(step, finished)
+    if step.job.attempt > 1:
+        facts.append(f"attempt {step.job.attempt}")
+    text = ", ".join(fact for fact in facts if fact)
+    return truncate(one_line(text), tree_views.MAX_REASON_LENGTH)
+
+
+def _explain_phase(step: FlowStep, finished: set[tuple[str, ...]]) -> list[str]:
+    """Return phrases, possibly empty, that say what a step is waiting for or why it ended.
+
+    `finished` has the path of each finished step, as its parents' names followed by its own.
+    """
+    job = step.job
     if step.phase == "pending":
-        waiting = [name for name in step.after if (*step.parents, name) not in finished]
-    if waiting:
-        facts.append(
-            f"waiting for {waiting[0]}"
-            + (f" and {len(waiting) - 1} more" if len(waiting) > 1 else "")
-        )
-    elif step.phase == "awaiting_signal":
-        facts.append(f"run `anvilmq flow approve {job.flow_id} {step.path}`")
-    elif job.blocked.reason:
-        facts.append(job_reasons.describe_blocked(job.blocked))
-    elif step.phase == "skipped":
-        facts.append(job.finish_message.removeprefix("skipped "))
-    elif step.phase == "completed" and job.finish_message:
-        facts.append(f"{time_text.iso(job.finished_at_ms // 1_000 * 1_000)} {job.finish_message}")
-    elif step.phase in ("failed", "cancelled"):
+        unfinished = [name for name in step.after if (*step.parents, name) not in finished]
+        if len(unfinished) == 1:
+            return [f"waiting for {unfinished[0]}"]
+        if unfinished:
+            return [f"waiting for {unfinished[0]} and {len(unfinished) - 1} more"]
+    if step.phase == "awaiting_signal":
+        return [f"run `anvilmq flow approve {job.flow_id} {step.path}`"]
+    if job.blocked.reason:
+        return [job_reasons.describe_blocked(job.blocked)]
+    if step.phase == "skipped":
+        return [job.finish_message.removeprefix("skipped ")]
+    if step.phase == "completed" and job.finish_message:
+        return [f"{_iso_seconds(job.finished_at_ms)} {job.finish_message}"]
+    if step.phase in ("failed", "cancelled"):
+        phrases = ["optional"] if step.node.step.optional else []
         message = job.finish_message or job_views.reason_text(job)
-        facts += [
-            "optional" if info.optional else "",
-            "" if message == "rejected" and decision.decided_at_ms else message,
-        ]
-    if job.attempt > 1:
-        facts.append(f"attempt {job.attempt}")
-    return truncate(one_line(", ".join(filter(None, facts))), tree_views.MAX_REASON_LENGTH)
+        # The caller already shows the decision on a rejected approval.
+        repeats_decision = message == "rejected" and step.node.decision.decided_at_ms
+        if not repeats_decision:
+            phrases.append(message)
+        return phrases
+    return []
+
+
+def _iso_seconds(at_ms: int) -> str:
+    """Format a time as ISO 8601, rounded down to a whole second."""
+    return time_text.iso(at_ms // 1_000 * 1_000)

@@ -304,14 +304,13 @@ class ActionRunner:
     async def _count_on_broker(self, request: FilterRequest) -> int | None:
         """Return the number of matches, or None if the jobs must be processed one by one."""
         if isinstance(request, RedriveJobsRequest) and request.failed_in:
-            # A job list cannot be filtered by this field.
+            # ListJobs cannot filter by `failed_in`, so processing one by one is not an option.
             return await count_matches(self._cli, self._admin, request)
-        # DeleteJobs rejects a filter for active jobs without `force`, whereas this command reports
-        # them as skipped.
-        skips_active = isinstance(request, DeleteJobsRequest) and not request.force
         if self._cli.printer.format is Format.NAME:
-            return None
-        if skips_active and types.JOB_STATE_ACTIVE in request.filter.states:
+            return None  # This format prints each job's ID.
+        is_unforced_delete = isinstance(request, DeleteJobsRequest) and not request.force
+        if is_unforced_delete and types.JOB_STATE_ACTIVE in request.filter.states:
+            # The broker would reject this filter, but the command must report the jobs as skipped.
             return None
         try:
             return await count_matches(self._cli, self._admin, request)
@@ -319,20 +318,20 @@ class ActionRunner:
             return None
 
     async def _one_by_one(self, job_filter: JobFilter, *, ask: bool, dry_run: bool) -> int:
-        first = await self._admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=1))
-        is_capped = first.total_is_capped
-        if not self._confirm(first.total, ask=ask, dry_run=dry_run, is_capped=is_capped):
+        """Confirm the action, apply it to each matching job, and return the exit code."""
+        first_page = await self._admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=1))
+        is_capped = first_page.total_is_capped
+        if not self._confirm(first_page.total, ask=ask, dry_run=dry_run, is_capped=is_capped):
             return exits.SUCCESS
         # Paging from newest to oldest terminates even while jobs are being added. It also lists
         # children before their parents.
         request = ListJobsRequest(filter=job_filter)
-        with self._report.progress(None if is_capped else first.total) as progress:
+        with self._report.progress(None if is_capped else first_page.total) as progress:
             async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None):
-                for batch in (
-                    _children_first_batches(page.jobs)
-                    if self._action.children_first
-                    else [page.jobs]
-                ):
+                batches: Iterable[Sequence[types.Job]] = [page.jobs]
+                if self._action.children_first:
+                    batches = _children_first_batches(page.jobs)
+                for batch in batches:
                     await self._process([job.job_id for job in batch], report_all=False)
                     progress.add(len(batch))
         return self._report.finish()

@@ -96,42 +96,55 @@ def _position_before(cache: Cache, db: Database, number: int | None) -> Position
 
 
 def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[EventRecord], Position]:
-    """Return the next events that match by queue, kind and job, and the position at which the scan stopped."""
+    """Return the next events that match by queue, kind and job, and where the scan stopped.
+
+    The log has one row per commit. A row holds runs, which are consecutive events that differ only
+    in their job.
+    """
     records: list[EventRecord] = []
-    position, low, high = after, after.number + 1, after.number + MAX_SCANNED
-    for first, at_ms, body in db.run("commits_between", low, high):
-        if first > position.number + 1:
-            # After a clock step, pruning by age can leave a hole. The next page reports it as a
-            # gap.
+    position = after
+    lowest = after.number + 1
+    highest = after.number + MAX_SCANNED
+    for commit_start, at_ms, body in db.run("commits_between", lowest, highest):
+        if commit_start > position.number + 1:
+            # After the clock is changed, pruning by age can leave a hole in the log. The next page
+            # reports it as a gap.
             break
-        start = first
+        run_start = commit_start
         for run in unpack_runs(body):
-            matches, jobs, run.jobs = may_match(run, wanted), run.jobs, []
-            end = start + len(jobs) // 3
-            for number in range(max(start, low), min(end, high + 1)) if matches else ():
-                offset = (number - start) * 3
-                job_number, created_ms, attempt = jobs[offset : offset + 3]
-                job = JobRef(job_number, created_ms) if job_number else None
-                matches_job = wanted.job is None or wanted.job == job
-                if matches_job and (not wanted.jobs or job in wanted.jobs):
-                    records.append(EventRecord(Position(number, at_ms), job, attempt, run))
-            start = end
-        position = Position(min(start - 1, high), at_ms)
+            can_match = may_match(run, wanted)
+            job_values = run.jobs  # A flat list with three values per event.
+            run.jobs = []  # Every record carries the run as its details, but not its other jobs.
+            run_end = run_start + len(job_values) // 3
+            if can_match:
+                for number in range(max(run_start, lowest), min(run_end, highest + 1)):
+                    offset = (number - run_start) * 3
+                    job_number, created_ms, attempt = job_values[offset : offset + 3]
+                    job = JobRef(job_number, created_ms) if job_number else None
+                    matches_job = wanted.job is None or wanted.job == job
+                    if matches_job and (not wanted.jobs or job in wanted.jobs):
+                        records.append(EventRecord(Position(number, at_ms), job, attempt, run))
+            run_start = run_end
+        position = Position(min(run_start - 1, highest), at_ms)
     return records, position
 
 
 def _add_links(db: Database, records: list[EventRecord]) -> None:
+    """Fill in each event's custom job ID, scheduler, tick, group and flow from its job's row.
+
+    For a job that has been deleted, only the custom ID may still be available.
+    """
     numbers = list({record.job.number for record in records if record.job})
-    links = (
-        {number: columns for number, *columns in db.run_each("links_of_jobs", numbers)}
-        if numbers
-        else {}
-    )
-    removed: dict[int, str] = dict(db.run_each("removed_custom_ids", numbers)) if numbers else {}
-    for record in records if links or removed else ():
+    if not numbers:
+        return
+    links = {number: columns for number, *columns in db.run_each("links_of_jobs", numbers)}
+    removed_custom_ids: dict[int, str] = dict(db.run_each("removed_custom_ids", numbers))
+    if not links and not removed_custom_ids:
+        return
+    for record in records:
         if record.job is None:
             continue
-        record.custom_id = removed.get(record.job.number, "")
+        record.custom_id = removed_custom_ids.get(record.job.number, "")
         if record.job.number in links:
             link = links[record.job.number]
             scheduler, tick_ms, group_id, flow_number, flow_created_ms, custom_id = link
@@ -146,11 +159,20 @@ def _add_links(db: Database, records: list[EventRecord]) -> None:
 
 
 def _add_payload(db: Database, record: EventRecord) -> None:
-    details, job = record.details, record.job
-    if job and details.kind == Kind.COMPLETED:
-        completion = (job.number, record.position.at_ms)
-        rows = db.run("result_of_completion", *completion) or db.run("removed_result", *completion)
-        for content_type, data in rows:
-            record.result, record.result_content_type = data or b"", content_type or ""
-    elif job and details.kind == Kind.PROGRESS and not details.progress_json:
-        record.details = replace(details, progress_json=db.scalar("get_progress", job.number) or "")
+    """Add the job's result to a COMPLETED event, or its latest progress to a PROGRESS event."""
+    details = record.details
+    job = record.job
+    if not job:
+        return
+    if details.kind == Kind.COMPLETED:
+        # The time identifies this completion, because the job may have been retried since.
+        completed_ms = record.position.at_ms
+        rows = db.run("result_of_completion", job.number, completed_ms)
+        if not rows:
+            rows = db.run("removed_result", job.number, completed_ms)  # The job may be deleted.
+        for content_type, data in rows:  # There is at most one row.
+            record.result = data or b""
+            record.result_content_type = content_type or ""
+    elif details.kind == Kind.PROGRESS and not details.progress_json:
+        progress_json = db.scalar("get_progress", job.number) or ""
+        record.details = replace(details, progress_json=progress_json)

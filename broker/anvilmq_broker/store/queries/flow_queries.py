@@ -75,37 +75,48 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
         return rejections.flow_not_found(query.ref)
     root = records.find_job(cache, db, job.flow) if query.from_root else None
     top = root or job  # There is no root unless the query asks for it and retention has kept it.
-    # The source is the run's template, parameters and time. Its fields are the optional last fields
-    # of FlowFound.
-    source = (
-        astuple(_run_source(cache, db, job.flow, job.queue, query.allowed))
-        if query.include_source
-        else ()
-    )
+    source = RunSource()  # The run's template, parameters and time.
+    if query.include_source:
+        source = _run_source(cache, db, job.flow, job.queue, query.allowed)
+    counts: dict[int, int] = {}
     if query.node_only:
-        (record,) = records.summaries(cache, db, [top.number])
-        step = next(
-            (graph_rows.decode_info(info) for _, info in db.run("graph_step_info", record.number)),
-            None,
-        )
-        return FlowFound(FlowTree(record, step=step), {}, *source)
-    if query.subtree_only:
-        return FlowFound(_subtree(cache, db, query, top.number), {}, *source)
-    children: dict[int, list[tuple[int, str]]] = {}
-    for child, parent, queue_id in sorted(db.run("flow_edges", job.flow.number)):
+        tree = _single_node(cache, db, top.number)
+    elif query.subtree_only:
+        tree = _subtree(cache, db, query, top.number)
+    else:
+        tree = _detailed_tree(cache, db, query, job.flow, top.number, now_ms)
+        counts = _progress(db, [job.flow], now_ms)[job.flow].counts
+    return FlowFound(tree, counts, *astuple(source))
+
+
+def _single_node(cache: Cache, db: Database, number: int) -> FlowTree:
+    """Return a tree with only this job, and its step information if it is a step of a graph."""
+    (record,) = records.summaries(cache, db, [number])
+    step_rows = db.run("graph_step_info", record.number)
+    if not step_rows:
+        return FlowTree(record, step=None)
+    _, encoded_info = step_rows[0]
+    return FlowTree(record, step=graph_rows.decode_info(encoded_info))
+
+
+def _detailed_tree(
+    cache: Cache, db: Database, query: GetFlow, root: JobRef, top: int, now_ms: int
+) -> FlowTree:
+    """Return job number `top` and its descendants, with loop items, slot waits and step details.
+
+    This reads the structure of the whole flow, which `root` identifies.
+    """
+    children: dict[int, list[tuple[int, str]]] = {}  # By parent, each child's number and queue.
+    for child, parent, queue_id in sorted(db.run("flow_edges", root.number)):
         children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
-    infos = graph_rows.infos(db, job.flow.number)
+    infos = graph_rows.infos(db, root.number)
     steps = {number: info for number, (_, info) in infos.items()}
-    tree = flow.build_tree(
-        query, top.number, children, partial(records.summaries, cache, db), steps
-    )
+    tree = flow.build_tree(query, top, children, partial(records.summaries, cache, db), steps)
     if steps:
         tree = graph_queries.with_items(db, tree)
     if cache.run_slot_watches:  # If this is empty, no run is waiting for a concurrency slot.
         tree = graph_queries.with_slot_waits(cache, db, tree, query.allowed)
-    tree = step_details.add_to(db, tree, now_ms)
-    counts = _progress(db, [job.flow], now_ms)[job.flow].counts
-    return FlowFound(tree, counts, *source)
+    return step_details.add_to(db, tree, now_ms)
 
 
 def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
@@ -275,21 +286,25 @@ def _list(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> JobPage:
 def _select_roots(
     cache: Cache, db: Database, query: ListFlows, now_ms: int
 ) -> tuple[list[int], int | None]:
+    """Return the job numbers of one page of matching flows' roots, and the next page's cursor.
+
+    The cursor is None on the last page. A page also ends after MAX_SCANNED_ROWS rows.
+    """
     page: list[int] = []
-    last = query.after
+    last_scanned = query.after
     rows = _roots(db, query)
     for scanned, (number, queue_id, state, run_at, template, created_ms) in enumerate(rows):
         if scanned == filters.MAX_SCANNED_ROWS:
-            return page, last
+            return page, last_scanned
         root = _Root(cache.queue_names[queue_id], State(state), run_at)
-        is_in_range = (
-            query.created_after_ms < created_ms < (query.created_before_ms or created_ms + 1)
-        )
+        is_too_old = created_ms <= query.created_after_ms
+        is_too_new = bool(query.created_before_ms) and created_ms >= query.created_before_ms
+        is_in_range = not is_too_old and not is_too_new
         if is_in_range and filters.flow_matches(query, root, template, now_ms):
             if len(page) == query.limit:
                 return page, page[-1]
             page.append(number)
-        last = number
+        last_scanned = number
     return page, None
 
 

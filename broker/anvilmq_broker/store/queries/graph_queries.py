@@ -25,12 +25,19 @@ ITEM_BYTES: Final = 200
 
 
 def explain(db: Database, job: Job) -> Wait | None:
-    """Return what a held node is waiting for, or None if it is waiting for its items like any other parent."""
+    """Return what a node that its graph has not yet released or completed is waiting for.
+
+    Return None for a loop that is waiting for its items, as any parent waits for its children.
+    """
     rows = db.run("graph_step_info", job.number)
-    name, info = (rows[0][0], graph_rows.decode_info(rows[0][1])) if rows else ("", None)
-    if info is None or (
-        not name and info.kind is StepKind.TEMPLATE and not job.called and not job.started_at_ms
-    ):
+    if not rows:
+        # The job is not a step, so it is a loop's item that waits for the loop's parallelism limit.
+        return Wait(WaitReason.PARALLELISM, since_at_ms=job.created_ms)
+    name, encoded_info = rows[0]
+    info = graph_rows.decode_info(encoded_info)
+    # A nested template without a step name is a loop's item too, unless a handler called it.
+    is_template_item = info.kind is StepKind.TEMPLATE and not name and not job.called
+    if is_template_item and not job.started_at_ms:
         return Wait(WaitReason.PARALLELISM, since_at_ms=job.created_ms)
     if info.kind is StepKind.SIGNAL and job.started_at_ms:
         return Wait(
@@ -39,24 +46,54 @@ def explain(db: Database, job: Job) -> Wait | None:
             until_at_ms=job.expires_at_ms,
             steps=(name,),
         )
-    if info.kind is StepKind.ROOT or (job.is_jobless and job.started_at_ms):
-        if not (outcomes := _outcomes(db, "step_outcomes", job.number)):
-            return None
-        outcomes = [step for step in outcomes if job.graph_flags & CLEANING or not step.cleanup]
-    else:
-        outcomes = _outcomes(db, "dependency_outcomes", job.number)
-        if info.cleanup:
-            ((_, owner),) = db.run_each("graphs_of_steps", [job.number])
-            steps = _outcomes(db, "step_outcomes", owner)
-            main_steps = [step for step in steps if step.unfinished and not step.cleanup]
-            if main_steps:
-                outcomes = main_steps
-    unfinished = [step for step in outcomes if step.unfinished]
+    # A jobless node is one that no worker runs. Here, that is a loop or a nested graph.
+    waits_for_children = info.kind is StepKind.ROOT or (job.is_jobless and job.started_at_ms)
+    if waits_for_children:
+        return _wait_for_own_steps(db, job)
+    return _wait_for_steps(db, job, _prerequisites(db, job, is_cleanup=info.cleanup))
+
+
+def _wait_for_own_steps(db: Database, graph: Job) -> Wait | None:
+    """Describe a graph's wait for its steps, or return None if the node has no steps.
+
+    Clean-up steps count only once the graph has let them start.
+    """
+    steps = _outcomes(db, "step_outcomes", graph.number)
+    if not steps:
+        return None
+    is_cleaning_up = bool(graph.graph_flags & CLEANING)
+    if not is_cleaning_up:
+        steps = [step for step in steps if not step.cleanup]
+    return _wait_for_steps(db, graph, steps)
+
+
+def _prerequisites(db: Database, job: Job, *, is_cleanup: bool) -> list[Outcome]:
+    """Return the states of the steps that must finish before this step can start.
+
+    These are its dependencies, except that a clean-up step first waits for all the ordinary steps.
+    """
+    dependencies = _outcomes(db, "dependency_outcomes", job.number)
+    if not is_cleanup:
+        return dependencies
+    ((_, graph_number),) = db.run_each("graphs_of_steps", [job.number])
+    steps = _outcomes(db, "step_outcomes", graph_number)
+    unfinished_ordinary_steps = [step for step in steps if step.unfinished and not step.cleanup]
+    return unfinished_ordinary_steps or dependencies
+
+
+def _wait_for_steps(db: Database, job: Job, steps: list[Outcome]) -> Wait:
+    """Describe a node's wait for the unfinished steps among `steps`.
+
+    The wait has a deadline only for a jobless node, which is one that no worker runs.
+    """
+    unfinished = [step for step in steps if step.unfinished]
+    first_unfinished = None
+    if unfinished:
+        number = unfinished[0].number
+        first_unfinished = JobRef(number, db.scalar("job_created_ms", number))
     return Wait(
         WaitReason.STEPS,
-        JobRef(unfinished[0].number, db.scalar("job_created_ms", unfinished[0].number))
-        if unfinished
-        else None,
+        first_unfinished,
         since_at_ms=job.created_ms,
         until_at_ms=job.expires_at_ms if job.is_jobless else 0,
         pending_children=len(unfinished),
@@ -112,14 +149,23 @@ def roots_with_slot_waits(
 def _slot_waits(
     cache: Cache, db: Database, graphs: list[int], allowed: list[str] | None
 ) -> dict[int, Wait]:
+    """Describe the wait of each graph that is in line for a concurrency slot, by job number.
+
+    A wait names one of the slot's holders, if the caller's `allowed` queue patterns cover it.
+    """
+    if not graphs:
+        return {}
     waits = {}
-    rows = db.run_each("slot_waits", graphs, view.MAX_JOBS_AHEAD) if graphs else ()
-    for graph, since_ms, until_ms, ahead, number, created_ms, queue_id in rows:
-        is_visible = number is not None and queue_scope.allowed(
-            cache.queue_names[queue_id], allowed
-        )
-        holder = JobRef(number, created_ms) if is_visible else None
-        until_at_ms = 0 if cache.restore_held_at_ms else until_ms or 0
+    rows = db.run_each("slot_waits", graphs, view.MAX_JOBS_AHEAD)
+    for graph, since_ms, until_ms, ahead, holder_number, holder_created_ms, holder_queue_id in rows:
+        holder = None
+        if holder_number is not None:
+            holder_queue = cache.queue_names[holder_queue_id]
+            if queue_scope.allowed(holder_queue, allowed):
+                holder = JobRef(holder_number, holder_created_ms)
+        until_at_ms = until_ms or 0  # 0 means no deadline.
+        if cache.restore_held_at_ms:
+            until_at_ms = 0  # No deadline is reported while the broker is on hold after a restore.
         waits[graph] = Wait(
             WaitReason.SLOT, holder, since_at_ms=since_ms, until_at_ms=until_at_ms, jobs_ahead=ahead
         )

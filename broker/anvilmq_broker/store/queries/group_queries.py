@@ -122,14 +122,20 @@ def list_groups(
 def _page(db: Database, queue_id: int, query: messages.ListGroups) -> tuple[list[str], str | None]:
     """Return the matching IDs and the ID at which the next page starts."""
     group_ids: list[str] = []
-    rows = group_rows.scan(db, queue_id, query.after or query.prefix, max(query.limit + 1, 100))
+    first_id = query.after or query.prefix
+    rows_per_read = max(query.limit + 1, 100)
+    rows = group_rows.scan(db, queue_id, first_id, rows_per_read)
+    # Rows are in ID order, so the IDs that have the prefix are consecutive.
     with_prefix = takewhile(lambda row: row[0].startswith(query.prefix), rows)
     for scanned, (group_id, state) in enumerate(with_prefix):
         if len(group_ids) == query.limit or scanned == filters.MAX_SCANNED_ROWS:
             return group_ids, group_id
         if query.halted_only and state != GroupState.HALTED:
             continue
-        if state in BLOCKED if query.blocked_only else state != GroupState.EMPTY:
+        if query.blocked_only:
+            if state in BLOCKED:
+                group_ids.append(group_id)
+        elif state != GroupState.EMPTY:
             group_ids.append(group_id)
     return group_ids, None
 

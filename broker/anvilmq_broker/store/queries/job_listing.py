@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain, islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -28,97 +28,155 @@ _MAX_ERROR_GROUPS: Final = 1_000
 _MAX_NAMES_PER_GROUP: Final = 10
 
 
+class _Selection(NamedTuple):
+    """The result of scanning for one page.
+
+    Attributes:
+        jobs: The matching jobs for the page.
+        match_count: Number of matching jobs that were scanned, including those outside the page.
+        skipped: Number of matching jobs that were left out because of the query's `skip`.
+        resume_after: The job after which the next page starts, or None if this is the last page.
+        reached_scan_limit: Whether the scan limit left some rows unexamined.
+    """
+
+    jobs: list[Candidate]
+    match_count: int
+    skipped: int
+    resume_after: Candidate | None
+    reached_scan_limit: bool
+
+
 def list_jobs(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:
-    """Return one page. The first page includes a total, so it scans further unless the cached counts provide one."""
+    """Return one page of jobs, or a summary of their errors if the query has `group_errors`.
+
+    The first page includes the total number of matches, up to a cap. It comes from the cached
+    counts if they cover the filter, and otherwise from scanning beyond the end of the page.
+    """
     if query.group_errors:
         return _group_errors(cache, db, query, now_ms)
-    counting = query.after is None and not query.skip_total
-    known = _known_total(cache, query.filter) if counting else 0
+    wants_total = query.after is None and not query.skip_total
+    cached_total = _known_total(cache, query.filter) if wants_total else None
+    must_count = wants_total and cached_total is None
+    selection = _select_jobs(cache, db, query, now_ms, count_all=must_count)
+    numbers = [job.number for job in selection.jobs]
+    loaded = _load_page(cache, db, numbers, full=query.full)
+    page = _annotate(db, query, selection.jobs, loaded)
+    resume_after = selection.resume_after
+    if len(page) < len(selection.jobs):
+        resume_after = selection.jobs[len(page) - 1]  # The page reached its size limit in bytes.
+    total = 0
+    is_capped = False
+    if must_count:
+        total = selection.match_count
+        is_capped = selection.reached_scan_limit
+    elif cached_total is not None:
+        total = min(cached_total, filters.MAX_SCANNED_ROWS)
+        is_capped = cached_total > filters.MAX_SCANNED_ROWS
+    skipped = selection.skipped
+    if resume_after is None:
+        return JobPage(page, None, total, is_capped, skipped=skipped)
+    return JobPage(
+        page, resume_after.number, total, is_capped, resume_after.finished_at_ms, skipped=skipped
+    )
+
+
+def _select_jobs(
+    cache: Cache, db: Database, query: ListJobs, now_ms: int, *, count_all: bool
+) -> _Selection:
+    """Scan for one page of matching jobs. With `count_all`, scan on to count the later matches."""
     selected: list[Candidate] = []
-    total, skipped, last = 0, 0, None
-    more = capped = False
+    match_count = 0
+    skipped = 0
+    last_for_page = None  # The last job that was examined while the page still had room.
+    has_more = False
+    reached_scan_limit = False
+    scan_limit = query.scan_limit or filters.MAX_SCANNED_ROWS
     candidates = _with_payloads(db, query.filter, scan(cache, db, query, skip_empty=True))
     for scanned, job in enumerate(candidates):
-        if scanned == (query.scan_limit or filters.MAX_SCANNED_ROWS):
-            more = capped = True
+        if scanned == scan_limit:
+            has_more = True
+            reached_scan_limit = True
             break
-        full = len(selected) == query.limit
-        if full:
-            more = True
-            if known is not None:
+        is_page_full = len(selected) == query.limit
+        if is_page_full:
+            has_more = True
+            if not count_all:
                 break
         else:
-            last = job
+            last_for_page = job
         if filters.matches(query.filter, job, job.labels, now_ms, job.details):
-            total += 1
+            match_count += 1
             if skipped < query.skip:
                 skipped += 1
-            elif not full:
+            elif not is_page_full:
                 selected.append(job)
-    page = _annotate(
-        db,
-        query,
-        selected,
-        _load_page(cache, db, [job.number for job in selected], full=query.full),
-    )
-    if len(page) < len(selected):
-        more, last = True, selected[len(page) - 1]
-    if not counting:
-        total, capped = 0, False
-    elif known is not None:
-        total, capped = min(known, filters.MAX_SCANNED_ROWS), known > filters.MAX_SCANNED_ROWS
-    if more and last is not None:
-        return JobPage(page, last.number, total, capped, last.finished_at_ms, skipped=skipped)
-    return JobPage(page, None, total, capped, skipped=skipped)
+    resume_after = last_for_page if has_more else None
+    return _Selection(selected, match_count, skipped, resume_after, reached_scan_limit)
 
 
 def _group_errors(cache: Cache, db: Database, query: ListJobs, now_ms: int) -> JobPage:
-    retrying = replace(
-        query, filter=replace(query.filter, retrying=True), oldest_first=False, limit=ROWS
-    )
-    failed = replace(
-        retrying, filter=replace(query.filter, states=[State.FAILED]), by_finish_time=True
-    )
-    states = set(query.filter.states or State)
-    scans = []
-    if not query.after_finished_ms and states & set(QUEUED):
-        scans.append(scan(cache, db, replace(retrying, by_finish_time=False), skip_empty=True))
-    if State.FAILED in states and not query.filter.retrying:
-        scans.append(
-            scan(
-                cache,
-                db,
-                failed if query.after_finished_ms else replace(failed, after=None),
-                skip_empty=True,
-            )
-        )
-    candidates = _with_payloads(db, query.filter, chain(*scans))
+    """Return a page that groups retrying and failed jobs by error pattern, largest group first.
+
+    If the scan limit leaves jobs unexamined, the page has a cursor to continue from.
+    """
+    candidates = _with_payloads(db, query.filter, _scan_retrying_then_failed(cache, db, query))
     groups: dict[str, ErrorGroup] = {}
     for job in islice(candidates, query.scan_limit or filters.MAX_SCANNED_ROWS):
-        last = job
+        last_scanned = job
         error = job.details.last_error
         if error and filters.matches(query.filter, job, job.labels, now_ms, job.details):
-            at_ms, ref, pattern = (
-                job.finished_at_ms or job.started_at_ms,
-                JobRef(job.number, job.created_ms),
-                group_of(error, job.name),
-            )
-            group = groups.setdefault(pattern, ErrorGroup(pattern, at_ms, at_ms, error, ref))
-            for seen, value in ((group.queues, job.queue), (group.names, job.name)):
-                if len(seen) < _MAX_NAMES_PER_GROUP:
-                    seen.add(value)
-            group.failed += job.terminal
-            group.retrying += not job.terminal
-            group.first_at_ms = min(group.first_at_ms, at_ms)
-            if at_ms > group.last_at_ms:
-                group.last_at_ms, group.last_error, group.last_job = at_ms, error, ref
-    ordered = sorted(groups.values(), key=lambda group: -group.failed - group.retrying)
-    page = JobPage([], None, len(ordered), error_groups=ordered[:_MAX_ERROR_GROUPS])
-    return (
-        page
-        if next(candidates, None) is None
-        else replace(page, next=last.number, next_finished_ms=last.finished_at_ms)
+            _add_to_error_group(groups, job, error)
+    largest_first = sorted(groups.values(), key=lambda group: -(group.failed + group.retrying))
+    page = JobPage([], None, len(groups), error_groups=largest_first[:_MAX_ERROR_GROUPS])
+    has_more = next(candidates, None) is not None
+    if not has_more:
+        return page
+    return replace(page, next=last_scanned.number, next_finished_ms=last_scanned.finished_at_ms)
+
+
+def _scan_retrying_then_failed(cache: Cache, db: Database, query: ListJobs) -> Iterator[Candidate]:
+    """Iterate over the jobs that await a retry and then over the failed jobs, each newest first.
+
+    The query's cursor can be in either part. Only a cursor on a failed job has a finish time.
+    """
+    is_cursor_on_failed_job = bool(query.after_finished_ms)
+    states = set(query.filter.states or State)  # A filter without states matches all of them.
+    newest_first = replace(query, oldest_first=False, limit=ROWS)
+    scans = []
+    if not is_cursor_on_failed_job and states & set(QUEUED):
+        retrying_filter = replace(query.filter, retrying=True)
+        retrying = replace(newest_first, filter=retrying_filter, by_finish_time=False)
+        scans.append(scan(cache, db, retrying, skip_empty=True))
+    if State.FAILED in states and not query.filter.retrying:
+        failed_filter = replace(query.filter, states=[State.FAILED])
+        after = query.after if is_cursor_on_failed_job else None
+        failed = replace(newest_first, filter=failed_filter, by_finish_time=True, after=after)
+        scans.append(scan(cache, db, failed, skip_empty=True))
+    return chain(*scans)
+
+
+def _add_to_error_group(groups: dict[str, ErrorGroup], job: Candidate, error: str) -> None:
+    """Count a failed or retrying job in the group for its error's pattern, which may be new."""
+    at_ms = job.finished_at_ms or job.started_at_ms  # A retrying job has no finish time.
+    ref = JobRef(job.number, job.created_ms)
+    pattern = group_of(error, job.name)
+    new_group = ErrorGroup(
+        pattern, first_at_ms=at_ms, last_at_ms=at_ms, last_error=error, last_job=ref
     )
+    group = groups.setdefault(pattern, new_group)
+    if len(group.queues) < _MAX_NAMES_PER_GROUP:
+        group.queues.add(job.queue)
+    if len(group.names) < _MAX_NAMES_PER_GROUP:
+        group.names.add(job.name)
+    if job.terminal:
+        group.failed += 1
+    else:
+        group.retrying += 1
+    group.first_at_ms = min(group.first_at_ms, at_ms)
+    if at_ms > group.last_at_ms:
+        group.last_at_ms = at_ms
+        group.last_error = error
+        group.last_job = ref
 
 
 def _with_payloads(

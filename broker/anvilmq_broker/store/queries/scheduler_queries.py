@@ -169,23 +169,27 @@ def list_definitions(
 
 
 def _owned(
-    db: Database, query: ListDefinitions, name: str, type_: int
+    db: Database, query: ListDefinitions, statement: str, type_: int
 ) -> Iterator[tuple[Cursor, Row]]:
-    """Yield the owned definitions of one type, from the cursor to the end of the requested kind and namespace."""
+    """Yield a cursor and a row for each scheduler or template that a Kubernetes resource owns.
+
+    `statement` lists the definitions of `type_`, ordered by their owner's kind, namespace and name.
+    The scan starts at the query's cursor, and stops once it passes the requested kind or namespace.
+    """
     cursor = _start_cursor(query, type_)
-    while rows := db.run(name, *cursor, _ROWS):
-        for kind, namespace, owner_name, definition, owner, *details in rows:
+    while rows := db.run(statement, *cursor, _ROWS):
+        for kind, namespace, owner_name, definition_name, encoded_owner, *details in rows:
             if query.kind and kind != query.kind:
                 return
             if query.kind and query.namespace and namespace > query.namespace:
                 return
             yield (
-                (kind, namespace, owner_name, type_, definition),
-                (scheduler_rows.decode_owner(owner), *details),
+                (kind, namespace, owner_name, type_, definition_name),
+                (scheduler_rows.decode_owner(encoded_owner), *details),
             )
         if len(rows) < _ROWS:
             return
-        cursor = (kind, namespace, owner_name, definition)
+        cursor = (kind, namespace, owner_name, definition_name)
 
 
 def _owned_queues(cache: Cache, query: ListDefinitions) -> list[tuple[Cursor, Row]]:

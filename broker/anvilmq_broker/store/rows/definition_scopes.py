@@ -59,28 +59,35 @@ def check_template(db: Database, name: str, allowed: list[str] | None) -> Reject
 
 
 def check_template_users(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
-    """Reject a change to a template if anything that refers to its name uses a queue that the caller cannot access.
+    """Reject a change to a template if anything that refers to it uses an unauthorized queue.
 
-    Only those schedulers, templates and flows show whose template it was, once it or a template
-    inside it has been deleted.
+    The template's schedulers are always checked. If the template or one nested in it has been
+    deleted, its own queues are no longer all known. The templates that run it and their schedulers
+    are then checked too. So are its runs, if the template itself is the deleted one.
     """
     if allowed is None:
         return None
     stored = template_rows.find(db, name)
-    inner = template_rows.with_nested(db, stored) if stored else []
-    is_whole = stored and {nested for one in inner for nested in one.spec.nested} <= {
-        one.name for one in inner
-    }
-    outer = [] if is_whole else template_rows.nesting(db, name)
-    queues = {queue for one in outer for queue in one.spec.queues}
+    outer_templates: list[Template] = []
+    if stored is None or _has_missing_nested_template(db, stored):
+        outer_templates = template_rows.nesting(db, name)
+    queues = {queue for outer in outer_templates for queue in outer.spec.queues}
     if stored is None:
-        queues.update(
-            queue for (queue,) in db.run("queues_of_template_runs", name, _MAX_CHECKED_RUNS)
-        )
-    for user in (name, *(one.name for one in outer)):
-        for _, recorded in db.run("scopes_of_template_users", user):
-            queues.update(recorded.split() or [_EVERY_QUEUE])
+        run_rows = db.run("queues_of_template_runs", name, _MAX_CHECKED_RUNS)
+        queues.update(queue for (queue,) in run_rows)
+    for template_name in (name, *(outer.name for outer in outer_templates)):
+        # Each row is a scheduler. If it has no recorded queues, it could use any queue.
+        for _, recorded_queues in db.run("scopes_of_template_users", template_name):
+            queues.update(recorded_queues.split() or [_EVERY_QUEUE])
     return queue_scope.check_queues(sorted(queues), allowed)
+
+
+def _has_missing_nested_template(db: Database, template: Template) -> bool:
+    """Return whether a template refers, at any depth, to a template that does not exist."""
+    existing = template_rows.with_nested(db, template)
+    existing_names = {member.name for member in existing}
+    referenced_names = {name for member in existing for name in member.spec.nested}
+    return not referenced_names.issubset(existing_names)
 
 
 class RunInputs:

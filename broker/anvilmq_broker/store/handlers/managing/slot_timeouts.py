@@ -33,17 +33,34 @@ def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
     if not any(node.starts or node.state is State.COMPLETED for node in nodes):
         # No step has ever run, so this is a new run and not a retry.
         return Messages(run=slots.TIMED_OUT, failed_steps={}, other_steps=slots.TIMED_OUT)
-    waiting = [node for node in nodes if node.is_held]  # The graph has not released these steps.
-    errors = _last_errors(tx, [node for node in waiting if node.starts])
+    unreleased_steps = [node for node in nodes if node.is_held]
+    errors = _last_errors(tx, [step for step in unreleased_steps if step.starts])
+    step_messages = {
+        number: truncate_message(f"{slots.RETRY_TIMED_OUT}; the step had failed: {error}")
+        for number, error in errors.items()
+    }
+    return Messages(
+        run=_describe_retried_run(tx, unreleased_steps, errors),
+        failed_steps=step_messages,
+        other_steps=slots.RETRY_TIMED_OUT,
+    )
+
+
+def _describe_retried_run(tx: Transaction, steps: Sequence[Job], errors: dict[int, str]) -> str:
+    """Return a retried run's timeout message, with its unfinished clean-ups and first failed step.
+
+    `steps` have yet to run in this retry. `errors` maps the job numbers of those that had failed
+    before the retry to their errors.
+    """
     unfinished_cleanups = []
     failed = []
-    for node in waiting:
+    for step in steps:
         # A step that started and left no error had completed before the retry reset it.
-        had_completed = node.starts and node.number not in errors
-        if node.graph_flags & CLEANUP and not had_completed:
-            unfinished_cleanups.append(node)
-        if node.number in errors:
-            failed.append(node)
+        had_completed = step.starts > 0 and step.number not in errors
+        if step.graph_flags & CLEANUP and not had_completed:
+            unfinished_cleanups.append(step)
+        if step.number in errors:
+            failed.append(step)
     ancestry = Ancestry(tx, [*unfinished_cleanups[:_MAX_NAMES], *failed[:1]])
     parts = [slots.RETRY_TIMED_OUT]
     if unfinished_cleanups:
@@ -56,13 +73,7 @@ def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
         parts.append(
             f"step {ancestry.path(first)!r} had failed{_and_more(failed, 1)}: {errors[first]}"
         )
-    step_messages = {
-        number: truncate_message(f"{slots.RETRY_TIMED_OUT}; the step had failed: {error}")
-        for number, error in errors.items()
-    }
-    return Messages(
-        run="; ".join(parts), failed_steps=step_messages, other_steps=slots.RETRY_TIMED_OUT
-    )
+    return "; ".join(parts)
 
 
 def _and_more(jobs: Sequence[Job], shown: int) -> str:

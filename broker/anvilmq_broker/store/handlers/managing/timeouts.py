@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows.slots import HANDLER_STOP_MS
 from anvilmq_broker.domain.jobs import execution, lifecycle
 from anvilmq_broker.domain.jobs.job import OWNER, Change, Context, Job
-from anvilmq_broker.domain.messages.common import Done, LeaseRef
+from anvilmq_broker.domain.messages.common import Done, JobRef, LeaseRef
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
@@ -32,61 +32,88 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
 
 
 def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
-    """Apply expired timers: end attempts, expire jobs and graphs, and requeue `parked` jobs, whose delay is over.
-
-    An attempt ends if it never reached its worker (undelivered), if its worker reconnected without
-    it (abandoned), if it ran too long (timed out), or if its lease expired (stalled).
-    """
+    """Apply one command's timers: end attempts, expire jobs, and requeue jobs after a delay."""
     leases = [*command.undelivered, *command.abandoned, *command.timed_out, *command.stalled]
-    numbers = [lease.number for lease in leases] + [
-        ref.number for ref in (*command.expired, *command.parked)
-    ]
+    numbers = [lease.number for lease in leases]
+    numbers += [ref.number for ref in (*command.expired, *command.parked)]
     jobs = {job.number: job for job in tx.load_many(numbers)}
     # These attempts have timed out, but stay active for now so that their handlers can stop.
     stopping = _postpone_timeouts(tx, jobs, command.timed_out)
     jobs |= stopping
     changes = ChangeBuffer(tx, list(jobs.values()))
+    _end_attempts(tx, changes, command, skipped_jobs=stopping)
+    expired_graphs = _expire_jobs(tx, changes, command.expired)
+    _requeue_after_delay(tx, changes, command.parked)
+    # Overdue tells the engine how much longer each of those handlers has to stop.
+    effects: list[Effect] = [
+        Overdue(job.token, HANDLER_STOP_MS) for job in stopping.values() if job.token
+    ]
+    effects += changes.write()
+    # `expire_graph` loads and saves jobs itself, so it must run after the buffer is written.
+    for ref in expired_graphs:
+        effects += cancellations.expire_graph(tx, ref)
+    return effects
+
+
+def _end_attempts(
+    tx: Transaction, changes: ChangeBuffer, command: Reap, skipped_jobs: Container[int]
+) -> None:
+    """End the attempts that the command lists, except those of the jobs in `skipped_jobs`.
+
+    An attempt ends if it never reached its worker (undelivered), if its worker reconnected without
+    it (abandoned), if it ran too long (timed out), or if its lease expired (stalled).
+    """
 
     def stall(job: Job, context: Context) -> Change:
-        return execution.stall(job, context, command.stall_limits.get(job.token or ""))
+        worker_stall_limit = command.stall_limits.get(job.token or "")
+        return execution.stall(job, context, worker_stall_limit)
 
-    for end_attempt, expired_leases in (
+    for end_attempt, leases in (
         (execution.undeliver, command.undelivered),
         (execution.abandon, command.abandoned),
         (execution.time_out, command.timed_out),
         (stall, command.stalled),
     ):
-        for lease in expired_leases:
+        for lease in leases:
             job = changes.find(lease)
-            if job is None or job.token != lease.token or job.number in stopping:
+            if job is None or job.token != lease.token:
+                continue  # The attempt has already ended.
+            if job.number in skipped_jobs:
                 continue
-            # An attempt that was already waiting for its handler to stop counts as timed out,
-            # whichever timer ends it.
-            changes.apply(
-                execution.time_out(job, tx.context)
-                if job.timed_out
-                else end_attempt(job, tx.context)
-            )
-    # `expire_graph` loads and saves jobs itself, so graphs are expired after the buffered changes
-    # are written.
+            if job.timed_out:
+                # The attempt timed out earlier, and stayed active so that its handler could stop.
+                # It counts as timed out, whichever timer ends it.
+                changes.apply(execution.time_out(job, tx.context))
+            else:
+                changes.apply(end_attempt(job, tx.context))
+
+
+def _expire_jobs(tx: Transaction, changes: ChangeBuffer, refs: Sequence[JobRef]) -> list[JobRef]:
+    """Expire the ordinary jobs among `refs`, and return the graphs for the caller to expire."""
     graphs = []
-    for ref in command.expired:
+    for ref in refs:
         job = changes.find(ref)
-        if job is not None and job.graph_flags & OWNER:  # The job is a graph with steps of its own.
+        if job is None:
+            continue
+        is_graph = bool(job.graph_flags & OWNER)
+        if is_graph:
             graphs.append(ref)
-        elif job is not None and (change := lifecycle.expire(job, tx.now_ms)) is not None:
+            continue
+        change = lifecycle.expire(job, tx.now_ms)
+        if change is not None:  # None means that the timer no longer applies to the job.
             changes.apply(change)
-    for ref in command.parked:
+    return graphs
+
+
+def _requeue_after_delay(tx: Transaction, changes: ChangeBuffer, refs: Sequence[JobRef]) -> None:
+    """Requeue the jobs that workers returned with a delay (parked), now that it has passed."""
+    for ref in refs:
         job = changes.find(ref)
-        if job is not None and (change := lifecycle.unpark(job, tx.context)) is not None:
+        if job is None:
+            continue
+        change = lifecycle.unpark(job, tx.context)
+        if change is not None:  # None means that the timer no longer applies to the job.
             changes.apply(change)
-    effects: list[Effect] = [
-        Overdue(job.token, HANDLER_STOP_MS) for job in stopping.values() if job.token
-    ]
-    effects += changes.write()
-    for ref in graphs:
-        effects += cancellations.expire_graph(tx, ref)
-    return effects
 
 
 def _postpone_timeouts(

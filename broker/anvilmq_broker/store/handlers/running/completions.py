@@ -49,43 +49,49 @@ class Completions:
             items that need the general path, and the effects.
         """
         staged = self._tx.staged
-        known = self._tx.cache.running
-        started = staged.started
-        ended = staged.ended
-        seen = self._seen
+        started_earlier = self._tx.cache.running
+        started_in_transaction = staged.started
+        ended_tokens = staged.ended
+        seen_jobs = self._seen
         event_groups = self._event_groups
         states = bytearray(len(command.items))
-        rest: list[int] = []
-        by_name: dict[tuple[str, str], list[tuple[int, int, str, int]]] = {}
+        deferred_indexes: list[int] = []
+        completed_by_name: dict[tuple[str, str], list[tuple[int, int, str, int]]] = {}
         for index, item in enumerate(command.items):
             number = item.number
             token = item.token
-            # Only eligible attempts are cached. One may have started in this transaction or in an
-            # earlier one.
-            running = started.get(token) or known.get(token)
-            if number in seen or item.outcome != _COMPLETE or running is None or token in ended:
-                seen.add(number)
-                rest.append(index)
+            # Only the attempts that can be completed in bulk are cached, so others give None.
+            running = started_in_transaction.get(token) or started_earlier.get(token)
+            if (
+                number in seen_jobs
+                or item.outcome != _COMPLETE
+                or running is None
+                or token in ended_tokens
+            ):
+                # This is a job's second settlement, an outcome other than completion, or an
+                # attempt that is not cached or has already ended.
+                seen_jobs.add(number)
+                deferred_indexes.append(index)
                 self._has_deferred_items = True
                 continue
-            seen.add(number)
-            created = running.created_ms
+            seen_jobs.add(number)
+            created_ms = running.created_ms
             queue = running.queue
             name = running.name
             flags = running.flags
             if (
                 running.number != number
-                or created != item.created_ms
+                or created_ms != item.created_ms
                 or (flags & schema.NODE and self._has_deferred_items)
             ):
                 # Either the token belongs to another job, or this is a node of a flow and an
                 # earlier settlement was left for the general path. That one may terminate this node
                 # or its parents, so they must stay in order.
-                rest.append(index)
+                deferred_indexes.append(index)
                 self._has_deferred_items = True
                 continue
             states[index] = _COMPLETED
-            ended.add(token)
+            ended_tokens.add(token)
             self._numbers.append(number)
             if flags & schema.NODE:
                 self._nodes.append(number)
@@ -99,14 +105,15 @@ class Completions:
             # The event log takes a flat list with three values per job.
             jobs += (
                 number,
-                created,
+                created_ms,
                 running.attempt,
             )
-            done = by_name.get((queue.name, name))
-            if done is None:
-                done = by_name[queue.name, name] = []
-            done.append((number, created, token, running.started_at_ms))
+            completed = completed_by_name.get((queue.name, name))
+            if completed is None:
+                completed = completed_by_name[queue.name, name] = []
+            completed.append((number, created_ms, token, running.started_at_ms))
             if running.group_id:
+                # The group has one unfinished job fewer.
                 self._tx.touch_group(queue.id, running.group_id, -1)
             if item.result:
                 self._results.append((number, item.result_content_type or None, item.result))
@@ -117,10 +124,10 @@ class Completions:
                 receipt_rows.append((queue.id, name, key, number))
         return (
             states,
-            rest,
+            deferred_indexes,
             [
                 protocol.Completed(queue_name, name, jobs)
-                for (queue_name, name), jobs in by_name.items()
+                for (queue_name, name), jobs in completed_by_name.items()
             ],
         )
 
@@ -156,32 +163,36 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     pins.unpin_children(tx, numbers)
     # Note the jobs whose end may free a concurrency slot, so that those slots are examined later.
     tx.staged.ended_watches |= tx.watched_by_run_slots(numbers)
-    order = {number: at for at, number in enumerate(numbers)}
-    freed: dict[int, int] = {}  # By parent, the number of its children that completed.
-    last: dict[int, int] = {}  # By parent, the position in `numbers` of the last of those children.
+    positions = {number: position for position, number in enumerate(numbers)}
+    # By parent: how many of its children completed, and the last one's position in `numbers`.
+    completed_counts: dict[int, int] = {}
+    last_positions: dict[int, int] = {}
     # The final state of each job that may be the root of a run. The loop removes the jobs that a
     # parent was waiting for, and `template_results.record` ignores any other job that is no root.
     possible_roots = dict.fromkeys(numbers, _COMPLETED)
     for parent, child in db.run_each("free_edges", numbers):
         possible_roots.pop(child, None)
-        freed[parent] = freed.get(parent, 0) + 1
-        last[parent] = max(last.get(parent, 0), order[child])
-    # `_count_down` updates most parents in one statement and removes them from `freed`. It leaves
-    # those that need more work, such as a delay that starts after their last child, for the loop
-    # below.
-    effects = _count_down(tx, freed) + template_results.record(db, possible_roots, tx.now_ms)
+        completed_counts[parent] = completed_counts.get(parent, 0) + 1
+        last_positions[parent] = max(last_positions.get(parent, 0), positions[child])
+    # `_count_down` updates most parents in one statement and removes them from `completed_counts`.
+    # The loop below handles the others, such as a parent whose delay starts after its last child.
+    effects = _count_down(tx, completed_counts) + template_results.record(
+        db, possible_roots, tx.now_ms
+    )
     released = []
-    waiting: dict[int, int] = {}
-    for parent_job in sorted(tx.load_many(list(freed)), key=lambda job: last[job.number]):
-        step = flow.dropped(parent_job, freed[parent_job.number], tx.context)
-        if step.change is not None:  # The parent has no more children to wait for.
-            released.append(step.change)
+    pending_counts: dict[int, int] = {}
+    for parent_job in sorted(
+        tx.load_many(list(completed_counts)), key=lambda job: last_positions[job.number]
+    ):
+        countdown = flow.dropped(parent_job, completed_counts[parent_job.number], tx.context)
+        if countdown.change is not None:  # The parent has no more children to wait for.
+            released.append(countdown.change)
         else:
-            waiting[parent_job.number] = step.parent.pending
+            pending_counts[parent_job.number] = countdown.parent.pending
     if released:
         effects += saving.save_all(tx, released)
-    if waiting:
-        db.run_pairs("set_pending", waiting)
+    if pending_counts:
+        db.run_pairs("set_pending", pending_counts)
     return effects
 
 

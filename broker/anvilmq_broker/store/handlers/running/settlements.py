@@ -143,8 +143,8 @@ def _settle_one(
         return rejections.lease_lost(item, None)
     if job.token == item.token:
         if job.timed_out or item.timed_out:
-            # The attempt timed out, so its outcome is ignored. The report only shows the handler
-            # stopped (rule 9.14).
+            # The attempt timed out, so its outcome is ignored. The settlement shows that the
+            # handler has stopped, so the attempt can now end (rule 9.14).
             timeout = execution.time_out(job, tx.context)
             changes.apply(timeout)
             return rejections.lease_lost(item, timeout.job)
@@ -153,12 +153,13 @@ def _settle_one(
         if suspensions is not None and item.waits and not job.cancel_requested:
             # A durable handler is suspending the job until one of its waits ends, such as a sleep
             # or a wait for a signal.
-            if isinstance(begun := suspensions.begin(job, item), Rejection):
-                return begun
-            item = begun
+            suspension = suspensions.begin(job, item)
+            if isinstance(suspension, Rejection):
+                return suspension
+            item = suspension
         if item.hold and not job.cancel_requested:
-            # The handler's code does not fit the job's checkpoints, so the job tries again after a
-            # growing delay.
+            # The worker put the job on hold, because the handler's code does not match the job's
+            # checkpoints. The job tries again after a delay, which grows while the hold lasts.
             item = msgspec.structs.replace(
                 item, delay_ms=holds.record(tx, [job], item.reason)[job.number]
             )

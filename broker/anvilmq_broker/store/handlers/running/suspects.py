@@ -25,36 +25,50 @@ RECHECK_MS: Final = 100
 def assign(
     tx: Transaction, queue: Queue, heads: list[DeliveryRow], slots: Sequence[Slot]
 ) -> tuple[int, list[Slot]]:
-    """Match jobs to worker slots so that no worker runs two jobs that are suspected of causing crashes.
+    """Match jobs to worker slots so that no worker runs two suspects.
 
-    Return how many jobs from the start of `heads` can run, and the slots reordered to match those
-    jobs.
+    `heads` are the next jobs in the queue. Return how many of them can start, counting from the
+    first, and the slots reordered so that each of those jobs gets the slot at its own index.
     """
     stalled = {head.number for head in heads if head.stalled}
     rows = tx.db.run_each(
         "suspects_among", sorted(stalled | tx.cache.suspects | tx.started_suspects)
     )
-    workers: dict[int, str | None] = {number: worker_id for number, _, worker_id, _ in rows}
+    # The worker is None for a suspect that is not running.
+    worker_by_suspect: dict[int, str | None] = {
+        number: worker_id for number, _, worker_id, _ in rows
+    }
     stall_limits: dict[int, int] = {number: limit for number, _, _, limit in rows}
-    tx.finished_suspects |= {number for number in tx.cache.suspects if workers.get(number) is None}
-    busy, ordered = set(workers.values()), list(slots)
+    tx.finished_suspects |= {
+        number for number in tx.cache.suspects if worker_by_suspect.get(number) is None
+    }
+    busy_workers = set(worker_by_suspect.values())
+    ordered_slots = list(slots)
     for index, head in enumerate(heads):
-        if head.number not in workers:
-            continue
-        position = next(
-            (at for at in range(index, len(ordered)) if _accepts_suspect(ordered[at], busy)), None
+        if head.number not in worker_by_suspect:
+            continue  # The job is not a suspect, so any slot will do.
+        # The slots before `index` are already assigned to earlier jobs.
+        usable_positions = (
+            candidate
+            for candidate in range(index, len(ordered_slots))
+            if _accepts_suspect(ordered_slots[candidate], busy_workers)
         )
+        position = next(usable_positions, None)
         if position is None:
-            return index, ordered
-        chosen = ordered[position]
+            return index, ordered_slots
+        chosen = ordered_slots[position]
         if tx.admit_last_start and _must_run_alone(head, stall_limits[head.number], chosen):
-            candidates = [slot for slot in ordered[position:] if _accepts_suspect(slot, busy)]
+            # One more stall would fail this job. The engine's callback decides whether it starts
+            # in the chosen slot now, or waits for an idle worker.
+            candidates = [
+                slot for slot in ordered_slots[position:] if _accepts_suspect(slot, busy_workers)
+            ]
             if not tx.admit_last_start(queue.name, candidates):
-                return index, ordered
-        ordered.insert(index, ordered.pop(position))
-        busy.add(ordered[index].worker_id)
+                return index, ordered_slots
+        ordered_slots.insert(index, ordered_slots.pop(position))
+        busy_workers.add(ordered_slots[index].worker_id)
         tx.started_suspects.add(head.number)
-    return len(heads), ordered
+    return len(heads), ordered_slots
 
 
 def _must_run_alone(head: DeliveryRow, own_limit: int, slot: Slot) -> bool:

@@ -38,47 +38,55 @@ def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
     rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
     if rejection is not None:
         return Applied(rejection, [])
-    if (rejection := templates.check_target(tx, command.spec.flow, command.allowed)) is not None:
+    rejection = templates.check_target(tx, command.spec.flow, command.allowed)
+    if rejection is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
-    decision = definitions.upsert(
-        stored.definition if stored else None, command, tx.rng.token, tx.now_ms
-    )
+    before = stored.definition if stored else None
+    decision = definitions.upsert(before, command, tx.rng.token, tx.now_ms)
     if isinstance(decision, Rejection):
         return Applied(decision, [])
     effects: list[Effect] = []
-    if not command.dry_run and (stored is None or decision.after is not stored.definition):
-        effects.append(protocol.ticks_of(decision.after))
+    # `definitions.upsert` returns the same object if the definition needs no change.
+    if not command.dry_run and decision.after is not before:
+        effects.append(protocol.ticks_of(decision.after))  # Sets the timer for the next tick.
         if stored is None:
             scheduler_rows.insert(tx.db, decision.after)
         else:
             scheduler_rows.save(tx.db, stored, decision.after)
+        # A change to the owner's details alone is saved, but counts as UNCHANGED and has no event.
         if decision.outcome is not UpsertOutcome.UNCHANGED:
             tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=command.spec.queue)
     if not command.dry_run and decision.outcome is not UpsertOutcome.STALE_GENERATION:
+        # Later runs may use only the queues that this caller is authorized for.
         definition_scopes.record_author(tx.db, command)
     return Applied(UpsertedScheduler(_record(tx, decision.after), decision.outcome), effects)
 
 
 def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
-    """Delete a scheduler. Jobs that it created remain, but its history is no longer kept by count."""
+    """Delete a scheduler, and report whether it was deleted.
+
+    Its jobs remain. Runs that were kept by its history limits get their queue's retention instead.
+    """
     rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
     if rejection is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
-        missing = DeletedScheduler(False)
-        return Applied(
-            missing if command.allow_missing else rejections.scheduler_not_found(command.name), []
-        )
+        if command.allow_missing:
+            return Applied(DeletedScheduler(False), [])
+        return Applied(rejections.scheduler_not_found(command.name), [])
+    # If a Kubernetes resource owns the scheduler, a request that names no owner is rejected.
     rejection = ownership.check_delete(
         "scheduler", command.name, stored.definition.owner, command.owner
     )
     if rejection is not None:
         return Applied(rejection, [])
     if command.owner is not None and not ownership.is_owner(stored.definition.owner, command.owner):
+        # The resource that the request names does not own this scheduler, so leave it alone.
         return Applied(DeletedScheduler(False), [])
     effect = remove(tx, stored)
+    # Switch to the queue's retention, first for unfinished flows and then for finished runs.
     if stored.definition.spec.flow is not None:
         tx.db.run("release_open_runs", stored.number)
     run_history.release_page(tx)

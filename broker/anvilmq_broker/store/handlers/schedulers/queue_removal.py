@@ -21,28 +21,43 @@ MAX_SCHEDULERS: Final = 250
 
 
 def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
-    """Run one batch of any bulk action. If requested, delete schedulers once the queue has passed its checks."""
+    """Run one batch of any bulk action, and delete the queue's schedulers if the command asks to.
+
+    Such a command is rejected if a Kubernetes resource owns one of those schedulers.
+    """
     if not command.remove_schedulers or command.dry_run:
         return bulk_actions.run_batch(tx, command)
-    owned = tx.db.run("owned_scheduler_of_queue", command.filter.queue)
-    for stored in map(scheduler_rows.to_stored, owned):
-        assert stored.definition.owner is not None
-        return Applied(
-            rejections.owned_by_crd(stored.definition.name, stored.definition.owner, "delete"), []
-        )
+    owned_rows = tx.db.run("owned_scheduler_of_queue", command.filter.queue)
+    if owned_rows:
+        owned = scheduler_rows.to_stored(owned_rows[0]).definition
+        assert owned.owner is not None
+        return Applied(rejections.owned_by_crd(owned.name, owned.owner, "delete"), [])
+    return _run_batch_and_delete_schedulers(tx, command)
+
+
+def _run_batch_and_delete_schedulers(tx: Transaction, command: BulkBatch) -> Applied:
+    """Run one batch of a queue's deletion, and delete up to MAX_SCHEDULERS of its schedulers.
+
+    The outcome's `next` is the cursor for another batch, or None if the deletion is finished.
+    """
     rows = tx.db.run("schedulers_of_queue", command.filter.queue, MAX_SCHEDULERS + 1)
     outcome, effects = bulk_actions.run_batch(tx, command)
-    if isinstance(outcome, Rejection) and outcome.reason == "QUEUE_NOT_FOUND" and rows:
-        outcome = BulkResult()
+    is_queue_missing = isinstance(outcome, Rejection) and outcome.reason == "QUEUE_NOT_FOUND"
+    if is_queue_missing and rows:
+        outcome = BulkResult()  # There are no jobs to delete, but there are still schedulers.
     if not isinstance(outcome, BulkResult):
         return Applied(outcome, effects)
     if outcome.next is not None and not outcome.next.verified:
+        # The action is still checking that every job can be deleted, so it may yet be rejected.
         return Applied(outcome, effects)
     effects += [
         definitions.remove(tx, scheduler_rows.to_stored(row)) for row in rows[:MAX_SCHEDULERS]
     ]
-    if len(rows) > MAX_SCHEDULERS and outcome.next is None:
-        outcome = replace(
-            outcome, next=BulkCursor(0, schema.MAX_JOB_NUMBER, tx.now_ms, verified=True)
+    has_more_schedulers = len(rows) > MAX_SCHEDULERS
+    if has_more_schedulers and outcome.next is None:
+        # Ask for another batch, to delete the remaining schedulers.
+        cursor = BulkCursor(
+            after=0, last=schema.MAX_JOB_NUMBER, started_ms=tx.now_ms, verified=True
         )
+        outcome = replace(outcome, next=cursor)
     return Applied(outcome, effects)

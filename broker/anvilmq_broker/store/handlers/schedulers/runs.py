@@ -83,30 +83,37 @@ class RunStarter:
         return nodes
 
     def start(self, runs: Sequence[Run]) -> dict[int, Outcome]:
-        """Start runs in order, and return the outcomes by number. Replacements are omitted once no passes are left.
+        """Start runs in order, and return each one's job or rejection by its job number.
 
-        Replaced runs are cancelled first, because the new runs may need their keys or capacity. If
-        a replacement is rejected anyway, its predecessor must keep running, so the pass is undone
-        and repeated with fewer runs.
+        A pass starts a batch of runs, after cancelling the earlier runs that they replace. If such
+        a replacement is rejected, the earlier run must keep running. The pass is then undone and
+        repeated with half as many runs, until the rejected run is alone in its batch.
+
+        Once no passes are left, the remaining replacements do not start and have no outcome.
         """
-        outcomes: dict[int, Outcome] = {}
-        size = len(runs)
-        while self.passes_left and (part := runs[len(outcomes) : len(outcomes) + size]):
+        outcomes: dict[int, Outcome] = {}  # `_run_pass` adds to this when it succeeds.
+        batch_size = len(runs)
+        while self.passes_left:
+            decided_count = len(outcomes)
+            batch = runs[decided_count : decided_count + batch_size]
+            if not batch:
+                break
             self.passes_left -= 1
-            run_pass = partial(self._run_pass, part, outcomes)
-            rejection = (
-                self._tx.undo_if_rejected(run_pass)
-                if any(run.replaces for run in part)
-                else run_pass()
-            )
-            if rejection is None:
-                size *= 2
-            elif len(part) == 1:
-                outcomes[part[0].number] = rejection
+            run_pass = partial(self._run_pass, batch, outcomes)
+            if any(run.replaces for run in batch):
+                rejection = self._tx.undo_if_rejected(run_pass)
             else:
-                size = len(part) // 2
-        if others := [run for run in runs[len(outcomes) :] if not run.replaces]:
-            self._run_pass(others, outcomes)
+                rejection = run_pass()
+            if rejection is None:
+                batch_size *= 2
+            elif len(batch) == 1:
+                outcomes[batch[0].number] = rejection
+            else:
+                batch_size = len(batch) // 2
+        # Runs that replace nothing are never undone, so one extra pass is enough for them.
+        remaining_runs = [run for run in runs[len(outcomes) :] if not run.replaces]
+        if remaining_runs:
+            self._run_pass(remaining_runs, outcomes)
         return outcomes
 
     def _run_info(self, definition: Scheduler, tick: int, number: int) -> template.Run:
@@ -180,12 +187,18 @@ class RunStarter:
         return JobRef(root, tx.now_ms)
 
     def stop(self, scheduler: Stored, runs: Sequence[JobRef]) -> bool:
-        """Cancel runs ahead of their replacement, so that they can clean up. Return whether there are any to wait for."""
-        jobs = [job for job, _ in self._find_replaced([Run(scheduler, 0, 0, [], runs)])]
-        # Cancelling a run again would also cancel the calls that its compensation has made.
-        stopped = {_root(job) for job in jobs if not job.terminal and job.caused_by}
-        # The next run has no ID yet, so each job names its own run as the cause.
-        causes = {job.number: _root(job) for job in jobs if _root(job) not in stopped}
+        """Cancel runs before their replacement starts, so that they have time to clean up.
+
+        Return whether any of their jobs were found, in which case the replacement must wait.
+        """
+        # `_find_replaced` reads only `scheduler` and `replaces`.
+        placeholder = Run(scheduler, tick=0, number=0, nodes=[], replaces=runs)
+        jobs = [job for job, _ in self._find_replaced([placeholder])]
+        # An unfinished job with a cancellation cause shows that its run is already stopping.
+        # Cancelling that run again would also cancel the jobs that it started to undo its work.
+        stopping_roots = {_root(job) for job in jobs if not job.terminal and job.caused_by}
+        # The cause is normally the replacement. It has no ID yet, so each job names its own run.
+        causes = {job.number: _root(job) for job in jobs if _root(job) not in stopping_roots}
         to_cancel = [job for job in jobs if job.number in causes]
         _, _, effects = cancellations.cancel_all(self._tx, to_cancel, causes=causes)
         self.effects += effects
@@ -197,25 +210,29 @@ class RunStarter:
         return cancellations.cancel_all(self._tx, [job for job, _ in replaced], causes=causes)[2]
 
     def _find_replaced(self, runs: Sequence[Run]) -> list[tuple[Job, Run]]:
-        """Return every job of the runs that these replace, parents first, each with its replacement."""
-        tx = self._tx
-        successors = {ref.number: run for run in runs for ref in run.replaces}
-        jobs = {job.number: job for job in tx.load_many(list(successors))}
-        by_root = {_root(job): successors[number] for number, job in jobs.items()}
-        jobs |= {
-            job.number: job
-            for job in flows.nodes_of(tx, *{job.flow for job in jobs.values() if job.flow})
+        """Return every job of the earlier runs that `runs` replace, each with its replacement.
+
+        Parents come before their children. An earlier run is left out if the token that last saved
+        the scheduler is not authorized for that run's queue.
+        """
+        replacement_by_number = {ref.number: run for run in runs for ref in run.replaces}
+        jobs = {job.number: job for job in self._tx.load_many(list(replacement_by_number))}
+        replacement_by_root = {
+            _root(job): replacement_by_number[number] for number, job in jobs.items()
         }
-        # If the root has been removed, check the oldest job instead.
-        oldest_jobs = {_root(job): job for _, job in sorted(jobs.items(), reverse=True)}
-        for root, first in oldest_jobs.items():
-            # A scheduler may have earlier runs in a queue that the token that last saved it cannot
-            # access.
-            scope = self._inputs.author_scope(by_root[root].scheduler.definition.name)
-            if not queue_scope.allowed(first.queue, scope):
-                del by_root[root]
+        flow_roots = {job.flow for job in jobs.values() if job.flow}
+        jobs |= {job.number: job for job in flows.nodes_of(self._tx, *flow_roots)}
+        oldest_first = [jobs[number] for number in sorted(jobs)]
+        # A run's queue is that of its oldest job, which is its root unless that has been removed.
+        queue_by_root = {_root(job): job.queue for job in reversed(oldest_first)}
+        for root, queue in queue_by_root.items():
+            scheduler_name = replacement_by_root[root].scheduler.definition.name
+            if not queue_scope.allowed(queue, self._inputs.author_scope(scheduler_name)):
+                del replacement_by_root[root]
         return [
-            (job, by_root[_root(job)]) for _, job in sorted(jobs.items()) if _root(job) in by_root
+            (job, replacement_by_root[_root(job)])
+            for job in oldest_first
+            if _root(job) in replacement_by_root
         ]
 
 

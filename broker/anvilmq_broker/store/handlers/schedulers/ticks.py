@@ -186,47 +186,73 @@ class _Firing:
         return self._save()
 
     def _decide(self) -> Iterator[_Decision]:
-        """Decide each tick that does not depend on the outcome of an earlier one."""
-        number = self._tx.staged.next_number
+        """Yield a decision for each due tick that does not depend on an earlier tick's outcome.
+
+        The decision is a Run to start, a Rejection to skip the tick with an error, or None to skip
+        it because it would overlap another run. A tick that gets no decision stays due.
+        """
+        next_job_number = self._tx.staged.next_number
         for progress in self._schedulers:
-            definition = progress.stored.definition
             for tick in progress.ticks:
                 is_latest = tick == progress.ticks[-1]
                 if progress.is_forbidden and progress.latest_waits and is_latest:
+                    # An unfinished run blocks this tick, and the scheduler lets it wait.
                     progress.is_deferred = True
                     break
-                if progress.is_forbidden:
+                fires_only_latest = progress.latest_waits or progress.owes_cleanup
+                is_superseded = fires_only_latest and not is_latest
+                if progress.is_forbidden or is_superseded:
                     yield progress, None
                     continue
-                if (progress.latest_waits or progress.owes_cleanup) and not is_latest:
-                    yield progress, None
-                    continue
-                is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
-                if (
-                    progress.is_deferred
-                    or progress.waits_for
-                    or is_over_budget
-                    or not self._starter.passes_left
-                ):
+                if self._must_postpone(progress):
                     break
-                nodes = self._rejection or self._starter.render(
-                    self._with_expiry(definition, tick), tick, number
-                )
-                if nodes is protocol.NOT_RENDERED or nodes is protocol.BLOCKED:
-                    progress.waits_for, self._work = nodes, MAX_WORK
-                elif isinstance(nodes, Rejection):
-                    self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
-                    yield progress, nodes
-                elif progress.owes_cleanup and self._starter.stop(
-                    progress.stored, progress.open_runs
-                ):
-                    progress.is_deferred = True
-                else:
-                    self._work += sum(1 + len(node.job.data) // _BYTES_PER_JOB for node in nodes)
-                    yield progress, Run(progress.stored, tick, number, nodes, progress.open_runs)
-                    number += len(nodes)
+                run = self._prepare_run(progress, tick, next_job_number)
+                if run is None:
+                    continue  # The tick must wait, so it stays due.
+                yield progress, run
+                if isinstance(run, Run):
+                    next_job_number += len(run.nodes)
                     if progress.policy != Concurrency.ALLOW:
-                        break
+                        break  # The next tick depends on whether this run starts.
+
+    def _must_postpone(self, progress: _Progress) -> bool:
+        """Return whether a scheduler's next tick must be left for a later command."""
+        if progress.is_deferred or progress.waits_for:
+            return True  # It waits for an unfinished run, a template's rendering or a bulk add.
+        # Both the jobs that a command creates and its passes (batches of runs) are limited. A
+        # scheduler with only one small job due is exempt from the first limit.
+        is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
+        return is_over_budget or not self._starter.passes_left
+
+    def _prepare_run(
+        self, progress: _Progress, tick: int, job_number: int
+    ) -> Run | Rejection | None:
+        """Render a tick's run, and add its cost to the work that counts towards MAX_WORK.
+
+        Return the run, or the rejection that prevents it. If the tick must wait, record the reason
+        in `progress` and return None.
+        """
+        definition = progress.stored.definition
+        # `_rejection` is set if an earlier try at this command raised an unexpected error.
+        rendered = self._rejection or self._starter.render(
+            self._with_expiry(definition, tick), tick, job_number
+        )
+        if rendered is protocol.NOT_RENDERED or rendered is protocol.BLOCKED:
+            # The template has yet to be rendered, or the run conflicts with a bulk add.
+            progress.waits_for = rendered
+            self._work = MAX_WORK  # Postpone the other schedulers too, except for cheap ones.
+            return None
+        if isinstance(rendered, Rejection):
+            self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
+            return rendered
+        if progress.owes_cleanup:
+            # The runs to replace must be cancelled, and finish cleaning up, before this one starts.
+            must_wait = self._starter.stop(progress.stored, progress.open_runs)
+            if must_wait:
+                progress.is_deferred = True
+                return None
+        self._work += sum(1 + len(node.job.data) // _BYTES_PER_JOB for node in rendered)
+        return Run(progress.stored, tick, job_number, rendered, replaces=progress.open_runs)
 
     def _with_expiry(self, definition: Scheduler, tick: int) -> Scheduler:
         """Make the run expire at its starting deadline, if the scheduler lets only the latest tick wait."""
@@ -303,20 +329,24 @@ class _Firing:
 
 
 def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
-    """Start a run immediately, regardless of the schedule."""
+    """Start a run immediately, regardless of the schedule.
+
+    Repeating a recent `run_key` returns the earlier run instead. With `tick_at_ms`, the run is a
+    backfill for that time, and does not become the scheduler's last run.
+    """
     rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
     if rejection is not None:
         return Applied(rejection, [])
     stored = scheduler_rows.find(tx.db, command.name)
     if stored is None:
         return Applied(rejections.scheduler_not_found(command.name), [])
-    earlier = tx.db.run("get_trigger", stored.number, command.run_key) if command.run_key else []
-    for number, created_ms, triggered_ms, was_flow in earlier:
-        if triggered_ms > tx.now_ms - retention.TRIGGERS_MS:
-            previous = JobRef(number, created_ms)
-            return Applied(TriggeredScheduler(previous, existing=True, is_flow=bool(was_flow)), [])
-    starter, is_flow = RunStarter(tx, [stored.definition]), stored.definition.spec.flow is not None
-    tick, is_backfill = command.tick_at_ms or tx.now_ms, bool(command.tick_at_ms)
+    earlier = _find_earlier_trigger(tx, stored.number, command.run_key)
+    if earlier is not None:
+        return Applied(earlier, [])
+    starter = RunStarter(tx, [stored.definition])
+    is_flow = stored.definition.spec.flow is not None
+    is_backfill = bool(command.tick_at_ms)
+    tick = command.tick_at_ms or tx.now_ms
     nodes = starter.render(stored.definition, tick, tx.staged.next_number)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
@@ -335,29 +365,47 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     return Applied(TriggeredScheduler(run, is_flow=is_flow), effects)
 
 
+def _find_earlier_trigger(
+    tx: Transaction, scheduler_number: int, run_key: str
+) -> TriggeredScheduler | None:
+    """Return the run that was triggered with this idempotency key, unless the key has expired."""
+    if not run_key:
+        return None
+    rows = tx.db.run("get_trigger", scheduler_number, run_key)
+    for job_number, created_ms, triggered_ms, is_flow in rows:
+        if triggered_ms > tx.now_ms - retention.TRIGGERS_MS:
+            run = JobRef(job_number, created_ms)
+            return TriggeredScheduler(run, existing=True, is_flow=bool(is_flow))
+    return None
+
+
 def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
     return set(tx.db.run_rows("fired_ticks", wanted)) if wanted else set()
 
 
 def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenRun]]:
-    """Find the unfinished jobs that each scheduler's concurrency policy applies to."""
+    """Return, by scheduler number, the unfinished jobs that a new run may overlap with.
+
+    Under the Forbid and Replace policies, every unfinished job counts. Under Coalesce, or Allow
+    with `latest_waits`, only unstarted jobs count. Under plain Allow, none do.
+    """
     specs = {stored.number: stored.definition.spec for stored in due}
-    numbers = [
+    scheduler_numbers = [
         number
         for number, spec in specs.items()
         if spec.concurrency_policy != Concurrency.ALLOW or spec.latest_waits
     ]
-    runs: dict[int, list[_OpenRun]] = {}
-    rows = sorted(tx.db.run_rows("open_runs", _as_rows(numbers))) if numbers else ()
-    for number, run, created_ms, starts, cleans_up in rows:
-        if not starts or specs[number].concurrency_policy in (
-            Concurrency.FORBID,
-            Concurrency.REPLACE,
-        ):
-            runs.setdefault(number, []).append(
-                (JobRef(run, created_ms), bool(starts), bool(cleans_up))
-            )
-    return runs
+    if not scheduler_numbers:
+        return {}
+    open_runs: dict[int, list[_OpenRun]] = {}
+    rows = sorted(tx.db.run_rows("open_runs", _as_rows(scheduler_numbers)))
+    for scheduler_number, job_number, created_ms, starts, cleans_up in rows:
+        has_started = bool(starts)
+        policy = specs[scheduler_number].concurrency_policy
+        if not has_started or policy in (Concurrency.FORBID, Concurrency.REPLACE):
+            open_run = (JobRef(job_number, created_ms), has_started, bool(cleans_up))
+            open_runs.setdefault(scheduler_number, []).append(open_run)
+    return open_runs
 
 
 def _find_stranded(tx: Transaction, numbers: list[int]) -> set[int]:
