@@ -163,7 +163,8 @@ def _make_callback(
 ) -> Callable[..., Any]:
     """Wrap a command in a function for Typer, whose signature has the command's own and the `shared` options.
 
-    `ignored` names the options that are dropped if they come before the command's name.
+    Shared options, such as --url, can also precede the command's name. In that position, those in
+    `ignored` are dropped, and any other that the command does not take is an error.
     """
     own = _own_parameters(command)
     context = inspect.Parameter(
@@ -171,24 +172,39 @@ def _make_callback(
     )
 
     def call(context: typer.Context, **values: Any) -> None:
-        """Run the command. Shared options after its name override the root options, which come before it."""
+        """Run the command with the values that Typer parsed, and exit with its code if not 0."""
         del values["help"]  # --help has its own callback, which exits before this function runs.
+        # Take out the shared options, which leaves only the command's own arguments in `values`.
         command_options = {parameter.name: values.pop(parameter.name) for parameter in shared}
-        root_options = {
-            name: value for name, value in _root_options(context).items() if name not in ignored
-        }
-        if unsupported := sorted(root_options.keys() - command_options.keys()):
-            flag = f"--{unsupported[0].replace('_', '-')}"
-            raise exits.CommandExit(
-                exits.USAGE, f"error: {flag}: not supported by {context.command_path}"
-            )
-        code = run_command(
-            context.obj, {**root_options, **_without_unset(command_options)}, command, values
-        )
+        options = _merge_shared_options(context, command_options, ignored)
+        code = run_command(context.obj, options, command, values)
         if code:
             raise typer.Exit(code)
 
     return with_signature(call, [context, *own, *shared, HELP_OPTION])
+
+
+def _merge_shared_options(
+    context: typer.Context, command_options: dict[str, Any], ignored: Container[str]
+) -> dict[str, Any]:
+    """Combine the options before the command's name with those after it, which take precedence.
+
+    In `anvilmq --url A job list --url B`, A is a root option and B is a command option.
+
+    Args:
+        command_options: Every shared option that the command takes, even if it is not set.
+        ignored: The root options to drop. Any other that the command does not take is an error.
+    """
+    root_options = {
+        name: value for name, value in _root_options(context).items() if name not in ignored
+    }
+    unsupported = sorted(root_options.keys() - command_options.keys())
+    if unsupported:
+        flag = f"--{unsupported[0].replace('_', '-')}"
+        raise exits.CommandExit(
+            exits.USAGE, f"error: {flag}: not supported by {context.command_path}"
+        )
+    return {**root_options, **_without_unset(command_options)}
 
 
 def _own_parameters(command: Command) -> list[inspect.Parameter]:

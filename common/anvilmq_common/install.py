@@ -34,18 +34,24 @@ def install_command(extra: str) -> str:
     dependencies instead.
     """
     distribution = importlib.metadata.distribution("anvilmq")
+    # The installer records in direct_url.json where the package came from (PEP 610).
     origin = json.loads(distribution.read_text("direct_url.json") or "{}")
     url = urlsplit(origin.get("url", ""))
     source = Path(url2pathname(url.path), origin.get("subdirectory", ""))
-    if url.scheme == "file" and "vcs_info" not in origin and source.exists():
+    is_from_local_path = url.scheme == "file" and "vcs_info" not in origin
+    if is_from_local_path and source.exists():
         editable = ["-e"] if origin.get("dir_info", {}).get("editable") else []
         arguments = [*editable, f"{source}[{extra}]"]
     else:
-        marker = re.compile(rf"""(; | and )extra == ['"]{extra}['"]$""")
-        arguments = [
-            marker.sub("", line) for line in distribution.requires or () if marker.search(line)
-        ]
+        arguments = _requirements_of_extra(distribution, extra)
     return f"{_installer()} {shlex.join(arguments)}"
+
+
+def _requirements_of_extra(distribution: importlib.metadata.Distribution, extra: str) -> list[str]:
+    """Return an extra's requirements, turning `croniter; extra == "broker"` into `croniter`."""
+    marker = re.compile(rf"""(; | and )extra == ['"]{extra}['"]$""")
+    requirements = distribution.requires or ()
+    return [marker.sub("", line) for line in requirements if marker.search(line)]
 
 
 def _installer() -> str:

@@ -57,28 +57,30 @@ async def serve(
     """
 
     def connect(token: str | None) -> Transport:
-        return create_transport(
-            broker if token is None else replace(broker, token=token, token_file=None, user="")
-        )
+        """Connect to the broker with `token`. None uses the token in `broker`, and "" uses none."""
+        if token is None:
+            return create_transport(broker)
+        return create_transport(replace(broker, token=token, token_file=None, user=""))
 
-    local = ipaddress.ip_address(listener.getsockname()[0]).is_loopback
+    is_loopback = ipaddress.ip_address(listener.getsockname()[0]).is_loopback
     with listener:
         # Report an unreadable token or certificate at startup, rather than on the first page.
-        await connect(None if local else "").close()
+        await connect(None if is_loopback else "").close()
         # Allowed hosts mean that a proxy forwards requests from other machines.
-        private = local and not allowed_hosts and proxy is None
+        has_only_local_users = is_loopback and not allowed_hosts and proxy is None
         sessions = Sessions(
-            connect, allow_anonymous=allow_anonymous or private, timeout_s=timeout_s, proxy=proxy
+            connect,
+            allow_anonymous=allow_anonymous or has_only_local_users,
+            timeout_s=timeout_s,
+            proxy=proxy,
         )
-        path = (
-            f"login?key={sessions.create_link_key()}"
-            if local and (broker.token or broker.token_file)
-            else ""
-        )
+        login_path = ""
+        if is_loopback and (broker.token or broker.token_file):
+            login_path = f"login?key={sessions.create_link_key()}"
         async with serve_sessions(
             listener, sessions, allowed_hosts, base_path, api=api, log_url=log_url
         ) as url:
-            yield url + path
+            yield url + login_path
 
 
 @asynccontextmanager

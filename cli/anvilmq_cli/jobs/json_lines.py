@@ -38,25 +38,21 @@ class Source:
     """
 
     def __init__(self, file: IO[bytes], name: str, *, prefer_array: bool) -> None:
+        """Hash the file, choose its format and count its jobs. Raises UsageError."""
         self._file = file
         self.name = name
         self._elements: list[msgspec.Raw] | None = None
-        file.seek(0)
-        head = file.read(4)
-        if not (encoding := json.detect_encoding(head)).startswith("utf-8"):
-            raise UsageError("", f"{name} is encoded as {encoding.upper()}; save it as UTF-8")
-        digest = hashlib.sha256(head)
-        while chunk := file.read(1 << 20):
-            digest.update(chunk)
-        self.digest = digest.hexdigest()
+        self.digest = _hash_utf8_file(file, name)
         self.count = sum(1 for _ in self.lines())
-        first = next((line.text for line in self.lines()), b"")
-        opens_array = first.startswith(b"[")
-        self.is_ambiguous = opens_array and self.count == 1 and not prefer_array
-        if self.count == 1:
+        first_line = next((line.text for line in self.lines()), b"")
+        opens_array = first_line.startswith(b"[")
+        is_single_line = self.count == 1
+        self.is_ambiguous = opens_array and is_single_line and not prefer_array
+        if is_single_line:
             is_array = opens_array and prefer_array
         else:
-            is_array = opens_array and not first.endswith(b"]")
+            # If the first line also closes the array, the file is JSON Lines of array payloads.
+            is_array = opens_array and not first_line.endswith(b"]")
         if is_array:
             self._elements = self._read_array()
             self.count = len(self._elements)
@@ -88,6 +84,19 @@ class Source:
             return msgspec.json.decode(data.removeprefix(BOM_UTF8), type=list[msgspec.Raw])
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise UsageError("", f"{self.name} is not a valid JSON array: {error}") from error
+
+
+def _hash_utf8_file(file: IO[bytes], name: str) -> str:
+    """Return the file's SHA-256 hash. Raises UsageError if it starts like UTF-16 or UTF-32."""
+    file.seek(0)
+    head = file.read(4)
+    encoding = json.detect_encoding(head)
+    if not encoding.startswith("utf-8"):
+        raise UsageError("", f"{name} is encoded as {encoding.upper()}; save it as UTF-8")
+    digest = hashlib.sha256(head)
+    while chunk := file.read(1 << 20):
+        digest.update(chunk)
+    return digest.hexdigest()
 
 
 @contextlib.contextmanager

@@ -32,19 +32,26 @@ class Approver:
         self._approved = approved
         self._rejected = rejected
         self._steps = [step for step in steps if step.is_approval]
-        for flag, patterns in (("--approve", approved), ("--reject", rejected)):
-            for pattern in patterns:
-                if not any(stubs.may_match(pattern, step) for step in self._steps):
-                    raise UsageError(
-                        flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}"
-                    )
+        self._check_patterns("--approve", approved)
+        self._check_patterns("--reject", rejected)
+        self._check_can_decide()
+
+    def _check_patterns(self, flag: str, patterns: list[str]) -> None:
+        """Raise UsageError if one of an option's patterns matches no approval step."""
+        for pattern in patterns:
+            if not any(stubs.may_match(pattern, step) for step in self._steps):
+                raise UsageError(
+                    flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}"
+                )
+
+    def _check_can_decide(self) -> None:
+        """Raise an error if no option decides an approval, and there is no terminal to ask on."""
         for step in self._steps:
-            # An approval that no option decides needs a prompt, so fail now without a terminal.
             # An option can match the step's path, or `item_path`, which also has loop indexes.
             is_decided = any(
                 self._decision_for(path) is not None for path in (step.path, step.item_path)
             )
-            if not is_decided and not terminal.stdin.isatty():
+            if not is_decided and not self._terminal.stdin.isatty():
                 remedy = f"add --approve {step.path} or --reject {step.path}"
                 raise step.resource.error(
                     f"{step.field}.signal: stdin is not a terminal, so the command cannot prompt for a decision; {remedy}"

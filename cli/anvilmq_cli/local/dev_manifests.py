@@ -116,16 +116,19 @@ class DevManifests:
             yield
 
     async def _apply(self, admin: Admin, state: _State, state_path: Path) -> None:
-        """Store the manifests' definitions in the broker, and start the FlowRuns that have not been started before.
+        """Store the manifests' definitions and schedulers in the broker, and start new FlowRuns."""
+        await applying.apply_definitions(admin, self._plan.bundle)
+        await self._sync_schedulers(admin, state, state_path)
+        await self._start_new_runs(admin, state, state_path)
 
-        `state` records what earlier starts applied, so that schedulers that have left the manifests
-        are deleted. The others are suspended unless --schedules is set. A stored scheduler may have
-        fired as soon as the broker started, so those runs are cancelled if it is deleted or
-        suspended.
+    async def _sync_schedulers(self, admin: Admin, state: _State, state_path: Path) -> None:
+        """Delete the schedulers that have left the manifests, and apply the current ones.
+
+        `state` lists the schedulers that the previous `anvilmq dev` applied. The current ones are
+        suspended unless --schedules is set. The broker is already running, so a scheduler may have
+        fired just before it is deleted or suspended. Such runs are cancelled.
         """
-        bundle = self._plan.bundle
-        await applying.apply_definitions(admin, bundle)
-        schedulers = bundle.of(JOB_SCHEDULER)
+        schedulers = self._plan.bundle.of(JOB_SCHEDULER)
         names = [scheduler.name for scheduler in schedulers]
         for removed in set(state.schedulers) - set(names):
             with contextlib.suppress(errors.NotFound):
@@ -137,7 +140,10 @@ class DevManifests:
             await applying.apply_scheduler(admin, scheduler, is_suspended=not self._fires_schedules)
             if not self._fires_schedules:
                 await self._cancel_new_runs(admin, scheduler.name)
-        for run in bundle.of(FLOW_RUN):
+
+    async def _start_new_runs(self, admin: Admin, state: _State, state_path: Path) -> None:
+        """Start each FlowRun that `state` does not list yet, and save it there as started."""
+        for run in self._plan.bundle.of(FLOW_RUN):
             if run.name not in state.runs:
                 flow_id = await applying.start_run(admin, run, run_key=run.name)
                 state.runs.append(run.name)
@@ -181,6 +187,7 @@ class DevManifests:
             terminal.note(
                 "schedules are suspended; start one with `anvilmq schedule run NAME`, or add --schedules"
             )
+        # A worker step has no pod or HTTP request. Its target is its queue and job name.
         targets = [
             step.target
             for step in plan.worker_steps

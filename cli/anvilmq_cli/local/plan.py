@@ -85,39 +85,41 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
 
 
 def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
-    """Return the plan for these steps, after checking that each pod or HTTP request can run or has a stub.
+    """Return the plan for the `runnable` steps, after checking that they can run on this machine.
 
-    With --no-retry, this edits the bundle's jobs in place. Raises UsageError or ManifestError.
+    A handler is the pod or HTTP request that runs a step's job. A stub, from --stub or --fail,
+    replaces it with a fixed outcome. With --no-retry, this edits the bundle's jobs in place.
+    Raises UsageError or ManifestError.
     """
     if flags["no_retry"]:
         for job in bundle.jobs():
             job["maxAttempts"] = 1
-    handlers = steps.handlers(bundle)
+    handlers = steps.handlers(bundle)  # By target, which is a queue and a job name.
     stubs = _stubs(flags, runnable)
-    # `used` has the handlers of the runnable steps, and `real` has those that stubs do not fully
-    # replace.
-    used = {step.target: handlers[step.target] for step in runnable if step.target in handlers}
-    real = {
-        step.target: used[step.target]
-        for step in runnable
-        if step.target in used and not stubs.matches_all_jobs(step)
+    used_handlers = {
+        step.target: handlers[step.target] for step in runnable if step.target in handlers
     }
-    volumes = _volumes(flags, used.values())
-    # Even a stubbed pod must render to a manifest. A real handler also needs its Secrets and
-    # volumes on this machine.
-    for defined in used.values():
+    unstubbed_handlers = {
+        step.target: used_handlers[step.target]
+        for step in runnable
+        if step.target in used_handlers and not stubs.matches_all_jobs(step)
+    }
+    volumes = _volumes(flags, used_handlers.values())
+    # Even a stubbed pod must render to a manifest. A handler that really runs also needs its
+    # Secrets and volumes on this machine.
+    for defined in used_handlers.values():
         preflight.check_renders(defined)
-    for defined in real.values():
+    for defined in unstubbed_handlers.values():
         preflight.check_runs(defined, bundle, volumes)
     plan = Plan(
-        bundle,
-        runnable,
-        handlers,
-        list(real.values()),
-        stubs,
-        _images(flags, used.values()),
-        volumes,
-        flags,
+        bundle=bundle,
+        steps=runnable,
+        handlers=handlers,
+        real=list(unstubbed_handlers.values()),
+        stubs=stubs,
+        images=_images(flags, used_handlers.values()),
+        volumes=volumes,
+        flags=flags,
     )
     if plan.needs_engine:
         require_package("docker")
@@ -144,9 +146,10 @@ def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal
     }
     for resource in distinct.values():
         for warning in checks[resource.kind](resource.spec):
-            with_file_and_name = resource.error(f"spec.{warning}")
-            terminal.error(f"warning: {with_file_and_name}")
-    ignored = preflight.ignored_fields(plan.real)
+            # `resource.error` only builds an error, whose text has the resource's file and name.
+            located_warning = resource.error(f"spec.{warning}")
+            terminal.error(f"warning: {located_warning}")
+    ignored = preflight.ignored_fields(plan.real)  # `real` omits the handlers that are stubbed.
     if ignored:
         terminal.note(f"ignoring the fields that only a cluster applies: {', '.join(ignored)}")
     if {"serviceAccountName", "serviceAccount"} & set(ignored):
@@ -186,15 +189,7 @@ def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str,
     Raises UsageError unless the directory exists, and a pod has a claim or a host path with that
     volume name.
     """
-    pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
-    in_pods = [volume for pod in pods for volume in pod["spec"].get("volumes", ())]
-    known = sorted(
-        {
-            volume["name"]
-            for volume in in_pods
-            if volume.keys() & {"persistentVolumeClaim", "hostPath"}
-        }
-    )
+    known = _claim_and_host_path_names(handlers)
     volumes = {}
     for name, directory in values.pairs("--volume", flags["volume"]).items():
         if name not in known:
@@ -212,6 +207,24 @@ def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str,
     return volumes
 
 
+def _claim_and_host_path_names(handlers: Iterable[DefinedHandler]) -> list[str]:
+    """Return the sorted names of the persistentVolumeClaim and hostPath volumes in the pods."""
+    pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
+    names = set()
+    for pod in pods:
+        for volume in pod["spec"].get("volumes", ()):
+            if volume.keys() & {"persistentVolumeClaim", "hostPath"}:
+                names.add(volume["name"])
+    return sorted(names)
+
+
+def _may_name_image(name: str, image: str) -> bool:
+    """Return whether `name` can refer to a pod's `image`. It may omit the tag or the digest."""
+    if "$(" in image:
+        return True  # A `$(...)` reference is filled in at run time, and could be any image.
+    return image == name or image.startswith((f"{name}:", f"{name}@"))
+
+
 def _images(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, str]:
     """Return the substitute for each --image OLD=NEW. Raises UsageError if NEW is empty or no pod can use OLD."""
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
@@ -224,12 +237,8 @@ def _images(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, 
             raise exits.UsageError(
                 "--image", f"the new image for {old} is empty; write {old}=IMAGE"
             )
-        # A misspelled name would otherwise run the original image. OLD can omit the tag or the
-        # digest, and an image with a `$(...)` reference could turn out to be any image.
-        if not any(
-            "$(" in image or image == old or image.startswith((f"{old}:", f"{old}@"))
-            for image in known
-        ):
+        # A misspelled name would otherwise run the original image.
+        if not any(_may_name_image(old, image) for image in known):
             choices = f"use one of {', '.join(known)}" if known else "remove the option"
             raise exits.UsageError("--image", f"no pod has the image {old!r}; {choices}")
     return substitutes

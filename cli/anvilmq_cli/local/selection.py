@@ -35,18 +35,22 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
     preferred_kind = runnable[0].kind  # `_KINDS`, and so `runnable`, is in order of preference.
     candidates = bundle.of(preferred_kind)
     if preferred_kind == FLOW_TEMPLATE:
-        nested = {
-            inner.name for outer in candidates for inner in steps.nested_templates(bundle, outer)
-        }
-        outermost = [template for template in candidates if template.name not in nested]
-        if outermost:  # There are none if the templates form a cycle.
-            candidates = outermost
+        candidates = _outermost_templates(bundle, candidates)
     if len(candidates) > 1:
         raise UsageError(
             "",
             f"the input has several resources to run; choose one with --name: {_names(candidates)}",
         )
     return candidates[0]
+
+
+def _outermost_templates(bundle: Bundle, templates: list[Resource]) -> list[Resource]:
+    """Return the templates that no other one nests, or all of them if a cycle leaves none."""
+    nested_names = {
+        inner.name for outer in templates for inner in steps.nested_templates(bundle, outer)
+    }
+    outermost = [template for template in templates if template.name not in nested_names]
+    return outermost or templates
 
 
 def _full_name(resource: Resource) -> str:

@@ -128,12 +128,20 @@ def _load_app(cli: Cli, target: str | None) -> Anvil | None:
 
 
 def _check_workers(plan: Plan, app: Anvil | None) -> None:
-    """Raise an error if a step would wait forever, because its queue is paused or has no worker.
+    """Raise an error if a step would wait forever, because its queue is paused or has no worker."""
+    _check_queues_not_paused(plan)
+    _check_steps_have_handlers(plan, app)
+    if app is None:
+        return
+    # A stub replaces one of the app's handlers entirely, so it must cover all the handler's jobs.
+    try:
+        routing.check_shared_handlers(app, plan.steps, plan.stubs)
+    except ValueError as error:
+        raise exits.UsageError("--stub", str(error)) from None
 
-    A step's `target` is its queue and job name, or None if it runs no job. A worker step has no pod
-    or HTTP request, so it needs a stub or a handler in `app`. A stub replaces such a handler for
-    all of its jobs, so it is also an error to stub only some of them.
-    """
+
+def _check_queues_not_paused(plan: Plan) -> None:
+    """Raise an error if a Queue manifest pauses the queue of one of the steps."""
     paused = {
         queue.spec.get("queueName", queue.name): queue
         for queue in plan.bundle.of(QUEUE)
@@ -141,12 +149,20 @@ def _check_workers(plan: Plan, app: Anvil | None) -> None:
     }
     for step in plan.steps:
         if step.target is None:
-            continue
+            continue  # The step runs no job, so it has no queue.
         queue_name, _ = step.target
         if queue_name in paused:
             raise paused[queue_name].error(
                 f"spec.paused: step {step.path} would never start; remove the field"
             )
+
+
+def _check_steps_have_handlers(plan: Plan, app: Anvil | None) -> None:
+    """Raise an error if a worker step has neither a stub (a fixed outcome) nor a handler in `app`.
+
+    A worker step runs a job for which the manifests define no pod or HTTP request. Its `target` is
+    the queue and name of that job.
+    """
     for step in plan.worker_steps:
         assert step.target is not None
         if plan.stubs.matches_all_jobs(step):
@@ -157,11 +173,6 @@ def _check_workers(plan: Plan, app: Anvil | None) -> None:
             raise step.resource.error(
                 f"{step.field}: nothing can run the job {'/'.join(step.target)}; {remedy}"
             )
-    try:
-        if app is not None:
-            routing.check_shared_handlers(app, plan.steps, plan.stubs)
-    except ValueError as error:
-        raise exits.UsageError("--stub", str(error)) from None
 
 
 def _apply_parameters(cli: Cli, plan: Plan, entry: Resource, request: Request) -> None:

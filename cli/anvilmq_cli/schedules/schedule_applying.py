@@ -50,7 +50,12 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
 
 
 async def lint(cli: Cli, files: list[str], *, server: bool) -> int:
-    """Report errors and warnings for each schedule and return the exit code."""
+    """Report errors and warnings for each schedule and return the exit code.
+
+    An entry is one document of a file. Its `value` is the parsed schedule or the parsing error,
+    and `where` is its location. The checks add their findings to `problems` and `warnings`, by
+    location. With `server`, the broker does the checking.
+    """
     entries = documents.skip_other_resources(_entries(cli, files), "JobScheduler", cli.terminal)
     problems = {
         entry.where: str(entry.value) for entry in entries if isinstance(entry.value, ManifestError)

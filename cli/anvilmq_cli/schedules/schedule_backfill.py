@@ -43,7 +43,10 @@ async def run(
     dry_run: bool,
     ask: bool,
 ) -> int:
-    """Backfill a schedule, print its runs and return the exit code."""
+    """Run a schedule for each of its times from `start` to `end`, and return the exit code.
+
+    The runs are printed at the end. With `dry_run`, they are printed without being started.
+    """
     async with cli.admin() as admin:
         response = await admin.get_scheduler(GetSchedulerRequest(name=name))
         schedule = response.scheduler.spec.schedule
@@ -62,17 +65,28 @@ async def run(
             raise exits.CommandExit(
                 exits.FAILED, f"error: {name} has no scheduled times in this range{hint}"
             )
-        scope = f"{_count(runs)} of {name} from {runs[0].tick_at.isoformat()} to {runs[-1].tick_at.isoformat()}"
-        if dry_run or not ask:
-            cli.terminal.note(f"{'would start' if dry_run else 'starting'} {scope}")
-        elif not cli.terminal.confirm(f"Start {scope}?"):
-            raise exits.CommandExit(exits.FAILED, "no runs were started")
+        _announce_or_confirm(cli, name, runs, dry_run=dry_run, ask=ask)
         if not dry_run:
             runs = await _execute(cli, admin, backfill, runs)
     _print_runs(cli, runs)
     if not dry_run:
         _print_summary(cli, runs)
     return exits.FAILED if any(run.state in _UNSUCCESSFUL for run in runs) else exits.SUCCESS
+
+
+def _announce_or_confirm(
+    cli: Cli, name: str, runs: list[BackfillRun], *, dry_run: bool, ask: bool
+) -> None:
+    """Say which runs will start, or ask for confirmation. Raises CommandExit if it is refused."""
+    first_time = runs[0].tick_at.isoformat()
+    last_time = runs[-1].tick_at.isoformat()
+    scope = f"{_count(runs)} of {name} from {first_time} to {last_time}"
+    if dry_run:
+        cli.terminal.note(f"would start {scope}")
+    elif not ask:
+        cli.terminal.note(f"starting {scope}")
+    elif not cli.terminal.confirm(f"Start {scope}?"):
+        raise exits.CommandExit(exits.FAILED, "no runs were started")
 
 
 async def _execute(

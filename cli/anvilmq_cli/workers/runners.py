@@ -150,6 +150,9 @@ def http_command(
             check_header(name, value)
     except ValueError as error:
         raise exits.UsageError("--header", str(error)) from error
+    timeout_s = None
+    if request_timeout:
+        timeout_s = times.duration_ms("--request-timeout", request_timeout) / 1_000
     # The handler calls `hold` to pause a queue after a 429. That lambda can use `app` although it
     # is created below, because no job runs before then.
     handler: HttpHandler = HttpHandler(
@@ -158,9 +161,7 @@ def http_command(
         hold=lambda queue, duration: app.queue(queue).rate_limit_for(duration),
         method=method,
         retry_statuses=retry_status or (),
-        timeout_s=times.duration_ms("--request-timeout", request_timeout) / 1_000
-        if request_timeout
-        else None,
+        timeout_s=timeout_s,
     )
     app: Anvil = _create_app(handler.run, queues, flags)
     app.on_shutdown(handler.close)
@@ -169,24 +170,34 @@ def http_command(
 
 def _read_headers(cli: Cli, texts: list[str]) -> dict[str, str]:
     """Parse the --header values, each of which is `NAME: VALUE` or an `@FILE` with one header per line."""
-    lines = []
+    lines: list[str] = []
     for text in texts:
-        if not text.startswith("@"):
+        if text.startswith("@"):
+            lines += _read_header_file(cli, text.removeprefix("@"))
+        else:
             lines.append(text)
-            continue
-        data = files.read("--header", text[1:], cli.terminal)
-        from anvilmq.manifests import parsing
+    headers = {}
+    for line in lines:
+        name, colon, value = line.partition(":")
+        if not colon:
+            raise exits.UsageError(
+                "--header", "a header has no colon; write each one as 'NAME: VALUE'"
+            )
+        headers[name.strip()] = value.strip()
+    return headers
 
-        problem = parsing.encoding_problem(data)
-        if not problem and not data.strip():
-            problem = "is empty; add one header per line"
-        if problem:
-            raise exits.UsageError("--header", f"{files.display_name(text[1:])} {problem}")
-        lines += filter(str.strip, data.decode("utf-8-sig").splitlines())
-    parts = [line.partition(":") for line in lines]
-    if not all(separator for _, separator, _ in parts):
-        raise exits.UsageError("--header", "a header has no colon; write each one as 'NAME: VALUE'")
-    return {name.strip(): value.strip() for name, _, value in parts}
+
+def _read_header_file(cli: Cli, path: str) -> list[str]:
+    """Return the non-blank lines of a file. Raises UsageError if it is empty or not UTF-8."""
+    data = files.read("--header", path, cli.terminal)
+    from anvilmq.manifests import parsing
+
+    problem = parsing.encoding_problem(data)
+    if not problem and not data.strip():
+        problem = "is empty; add one header per line"
+    if problem:
+        raise exits.UsageError("--header", f"{files.display_name(path)} {problem}")
+    return [line for line in data.decode("utf-8-sig").splitlines() if line.strip()]
 
 
 def _create_app(handler: Handler, queues: str, flags: WorkerFlags) -> Anvil:

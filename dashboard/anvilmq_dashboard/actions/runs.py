@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+from collections.abc import Container
 from contextlib import suppress
 from datetime import datetime
 from typing import Final, NamedTuple
@@ -200,17 +201,8 @@ async def start(context: Context) -> Response:
     """Start a run from the submitted form and redirect to it, or show the form again with its problems."""
     fields = await _fields(context)
     form = dict(await context.form())
-    values: dict[str, msgspec.Raw] = {}
-    problems: dict[str, str] = {}
+    values, problems = _parse_parameters(fields, form)
     notice = ""
-    for field in fields:
-        try:
-            # A parameter that was added after the form was opened has no input, and gets its
-            # default.
-            text = form.setdefault(field.name, field.to_text(field.parameter.default_json))
-            values[field.parameter.name] = field.to_json(text)
-        except ValueError as error:
-            problems[field.name] = str(error)
     time_zone = form.get("time_zone", "").strip()
     try:
         run_time_ms = _run_time_ms(form.get("at", "").strip(), time_zone)
@@ -225,25 +217,53 @@ async def start(context: Context) -> Response:
             time_zone=time_zone,
         )
         try:
-            return RedirectResponse(
-                f"/flows/{(await context.admin.run_flow_template(request)).flow_id}", 303
-            )
+            run = await context.admin.run_flow_template(request)
+            return RedirectResponse(f"/flows/{run.flow_id}", 303)
         except errors.AlreadyExists:
+            # The run key is an idempotency key, which the form gets when it is opened.
             notice = "This form has already started a run with other values. Submit it again to start another run."
             form["run_key"] = _new_run_key()
         except errors.InvalidArgument as error:
-            # Show the broker's error beside the input that caused it.
-            name = error.metadata.get("parameter", "")
-            request_field = error.metadata.get("field", "")
-            if name in values:
-                problems[f"param-{name}"] = error.message.removeprefix("parameters_json: ")
-            elif request_field in _TIME_INPUTS:
-                problems[_TIME_INPUTS[request_field]] = error.message.removeprefix(
-                    f"{request_field}: "
-                )
-            else:
+            problems = _problem_by_input(error, values)
+            if not problems:
                 raise
     return _render(context, fields, form, problems=problems, notice=notice, status=400)
+
+
+def _parse_parameters(
+    fields: list[Field], form: dict[str, str]
+) -> tuple[dict[str, msgspec.Raw], dict[str, str]]:
+    """Return the JSON value of each valid parameter, and an error message for each invalid input.
+
+    A parameter that was added to the template after the form was opened has no input, so its
+    default is added to `form`.
+    """
+    values: dict[str, msgspec.Raw] = {}
+    problems: dict[str, str] = {}
+    for field in fields:
+        try:
+            default_text = field.to_text(field.parameter.default_json)
+            text = form.setdefault(field.name, default_text)
+            values[field.parameter.name] = field.to_json(text)
+        except ValueError as error:
+            problems[field.name] = str(error)
+    return values, problems
+
+
+def _problem_by_input(
+    error: errors.InvalidArgument, parameter_names: Container[str]
+) -> dict[str, str]:
+    """Return the broker's message under the name of the form input that caused it.
+
+    The result is empty unless the error is about a parameter, the run's time or its time zone.
+    """
+    parameter = error.metadata.get("parameter", "")
+    request_field = error.metadata.get("field", "")
+    if parameter in parameter_names:
+        return {f"param-{parameter}": error.message.removeprefix("parameters_json: ")}
+    if request_field in _TIME_INPUTS:
+        return {_TIME_INPUTS[request_field]: error.message.removeprefix(f"{request_field}: ")}
+    return {}
 
 
 def _new_run_key() -> str:

@@ -27,26 +27,30 @@ async def perform(context: Context) -> Response:
     """Apply the action in the URL to each selected job, and report how many succeeded and the first refusal."""
     verb = context.param("verb")
     past_tense = context.choice("verb", _PAST)
-    job_ids = list(dict.fromkeys(value for name, value in await context.form() if name == "job"))
+    ticked_ids = [value for name, value in await context.form() if name == "job"]
+    job_ids = list(dict.fromkeys(ticked_ids))
     if not 1 <= len(job_ids) <= _MAX_JOBS:
         raise HTTPException(400, f"Select from 1 to {_MAX_JOBS} jobs.")
     action = single.ACTIONS[f"{verb}-job"]
     # An action that has a description needs the user's confirmation first.
     if action.describe and not context.param("confirmed"):
         return context.render("selection.html", verb=verb, job_ids=job_ids)
-    rejected = []
+    refusals = []
     warnings = []
     for job_id in job_ids:
         try:
-            # This is "" if the action caused none.
-            broker_warnings = await _apply(context, verb, job_id)
-            warnings.append(broker_warnings)
+            # `_apply` returns the broker's warnings as text to append to the message, or "".
+            warning_text = await _apply(context, verb, job_id)
+            warnings.append(warning_text)
         except errors.CallError as error:
-            rejected.append(error.message)
-    skipped = f" Skipped {plural(len(rejected), 'job')}: {rejected[0]}" if rejected else ""
-    outcome = f"{past_tense} {plural(len(job_ids) - len(rejected), 'job')}."
-    distinct_warnings = "".join(dict.fromkeys(warnings))
-    return context.render("done.html", message=outcome + distinct_warnings + skipped)
+            refusals.append(error.message)
+    success_count = len(job_ids) - len(refusals)
+    message = f"{past_tense} {plural(success_count, 'job')}."
+    distinct_warnings = dict.fromkeys(warnings)
+    message += "".join(distinct_warnings)
+    if refusals:
+        message += f" Skipped {plural(len(refusals), 'job')}: {refusals[0]}"
+    return context.render("done.html", message=message)
 
 
 async def _apply(context: Context, verb: str, job_id: str) -> str:

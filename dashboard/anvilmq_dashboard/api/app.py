@@ -173,23 +173,30 @@ def _translate(error: errors.AnvilError) -> Problem:
             "UNAVAILABLE",
             "the server could not reach its broker; repeat the request with the same key",
         )
-    detail = error.message
-    if (field := error.metadata.get("field", "")) in _FIELDS and detail.startswith(field):
-        detail = _FIELDS[field] + detail.removeprefix(field)
-    # The usual remedies for these errors name options that only the SDK has.
-    if error.reason == "IDEMPOTENCY_KEY_REUSED":
-        holder = error.metadata.get("job_id", "")
-        detail = (
-            f"the idempotency key was already used by a different request, which started {holder}; "
-            "use another key, or repeat the original request unchanged"
-        )
-    elif error.reason == "TOKEN_MISSING":
-        detail = "the broker requires a token; send the header 'Authorization: Bearer TOKEN'"
+    detail = _http_message(error)
     status = 413 if error.reason == "PAYLOAD_TOO_LARGE" else status_of(error)
-    # Some senders repeat a request only after a 5xx status.
-    status = 503 if status == 429 else status
+    if status == 429:
+        status = 503  # Some senders repeat a request only after a 5xx status.
     delay_s = math.ceil(error.retry_after.total_seconds()) if error.retry_after else 1
     return Problem(status, error.reason, detail, delay_s)
+
+
+def _http_message(error: errors.CallError) -> str:
+    """Return the message of a broker's error, reworded for a caller of the HTTP API."""
+    # The usual remedies for these two errors name options that only the SDK has.
+    if error.reason == "IDEMPOTENCY_KEY_REUSED":
+        job_id = error.metadata.get("job_id", "")
+        return (
+            f"the idempotency key was already used by a different request, which started {job_id}; "
+            "use another key, or repeat the original request unchanged"
+        )
+    if error.reason == "TOKEN_MISSING":
+        return "the broker requires a token; send the header 'Authorization: Bearer TOKEN'"
+    grpc_field = error.metadata.get("field", "")
+    if grpc_field in _FIELDS and error.message.startswith(grpc_field):
+        http_name = _FIELDS[grpc_field]
+        return http_name + error.message.removeprefix(grpc_field)
+    return error.message
 
 
 async def _unknown_route(_request: Request, error: Exception) -> Response:

@@ -90,22 +90,9 @@ class Input(NamedTuple):
         value of a request header.
         """
         if "body" in self.query:
-            data, non_json_type = self.payload()
-            if non_json_type:
-                data = _text(data)  # A body that is not JSON becomes a JSON string.
-            elif not data:
-                data = b"null"
-            values = {self.query["body"]: _raw(data, "body")}
+            values = {self.query["body"]: self._body_as_value()}
         else:
-            try:
-                values = (
-                    msgspec.json.decode(self._json() if self.body else b"{}", type=_Parameters)
-                    or {}
-                )
-            except msgspec.ValidationError:
-                raise invalid(
-                    "body", "must be a JSON object; to pass it as one parameter, add ?body=NAME"
-                ) from None
+            values = self._body_as_parameters()
         for field, value in self.query.items():
             if field.startswith(HEADER):
                 name = field.removeprefix(HEADER)
@@ -121,6 +108,25 @@ class Input(NamedTuple):
                 raise invalid(field, "this parameter already has a value; set it once")
             values[name] = _raw(data, field)
         return msgspec.json.encode(values, order="sorted").decode()
+
+    def _body_as_value(self) -> msgspec.Raw:
+        """Return the body as one JSON value. Other text becomes a string, and no body is null."""
+        data, non_json_type = self.payload()
+        if non_json_type:
+            return _raw(_text(data), "body")
+        return _raw(data or b"null", "body")
+
+    def _body_as_parameters(self) -> dict[str, msgspec.Raw]:
+        """Parse the body as a JSON object of parameters. An empty body or `null` has none."""
+        if not self.body:
+            return {}
+        try:
+            parameters: _Parameters = msgspec.json.decode(self._json(), type=_Parameters)
+        except msgspec.ValidationError:
+            raise invalid(
+                "body", "must be a JSON object; to pass it as one parameter, add ?body=NAME"
+            ) from None
+        return parameters or {}
 
     def _header(self, field: str, name: str) -> str:
         """Return the value of the header `name`, which the query parameter `field` asks for.
@@ -185,9 +191,9 @@ def query(text: bytes, known: Collection[str]) -> dict[str, str]:
         raise invalid("query", "must be percent-encoded UTF-8") from None
     values: dict[str, str] = {}
     for name, value in pairs:
-        option = next((prefix for prefix in _PREFIXES if name.startswith(prefix)), name)
-        if option not in known:
-            choices = ", ".join(f"{one}NAME" if one in _PREFIXES else one for one in known)
+        prefix_or_name = next((prefix for prefix in _PREFIXES if name.startswith(prefix)), name)
+        if prefix_or_name not in known:
+            choices = ", ".join(f"{entry}NAME" if entry in _PREFIXES else entry for entry in known)
             raise invalid(name[:100], f"unknown query parameter; use {choices}")
         if name in values:
             raise invalid(name[:100], "this query parameter is repeated; set it once")

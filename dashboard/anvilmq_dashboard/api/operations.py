@@ -66,22 +66,34 @@ async def _run_template(admin: Admin, request: Input) -> Response:
     try:
         run = await admin.run_flow_template(message)
     except errors.InvalidArgument as error:
-        name = error.metadata.get("parameter", "")
-        # The parameter's declared type, if its value had another.
-        expected = error.metadata.get("expected")
-        field = PARAMETER + name
-        if expected and field in request.query:
-            raise invalid(
-                field, f"must be {expected}; to send JSON instead of text, write {field}:=VALUE"
-            ) from error
-        # `?body=NAME` made the whole body this parameter's value.
-        if expected and name == request.query.get("body"):
-            _, non_json_type = request.payload()
-            if non_json_type:
-                problem = f"parameter {name} must be {expected}, but a body of this type is text; send application/json"
-                raise invalid("Content-Type", problem) from error
+        _raise_if_sent_as_text(error, request)
         raise
     return _accepted(run.flow_id, existing=run.existing)
+
+
+def _raise_if_sent_as_text(error: errors.InvalidArgument, request: Input) -> None:
+    """Raise an error that says how to send JSON, if the broker refused a parameter for being text.
+
+    A parameter is text if it comes from `?param.NAME=TEXT`, or from a body that is not JSON and
+    that `?body=NAME` assigns to it.
+    """
+    name = error.metadata.get("parameter", "")
+    expected_type = error.metadata.get("expected")
+    if not expected_type:
+        return  # The error is not about a parameter's type.
+    field = PARAMETER + name
+    if field in request.query:
+        raise invalid(
+            field, f"must be {expected_type}; to send JSON instead of text, write {field}:=VALUE"
+        ) from error
+    if name == request.query.get("body"):
+        _, non_json_type = request.payload()
+        if non_json_type:
+            problem = (
+                f"parameter {name} must be {expected_type}, but a body of this type is text; "
+                "send application/json"
+            )
+            raise invalid("Content-Type", problem) from error
 
 
 async def _trigger_scheduler(admin: Admin, request: Input) -> Response:

@@ -15,6 +15,7 @@ from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.queue_service_pb2 import Queue
 
 # A filter without an index scans jobs. The first scan is short so that the page appears quickly.
 # The browser then requests longer scans until it has a full page.
@@ -23,40 +24,35 @@ _LATER_SCAN: Final = 5_000
 
 
 async def index(context: Context) -> Response:
+    """List the jobs that match the filters, or redirect to a job if the search text is its ID."""
     job_filter = filters.jobs(context)
     job = await lookups.find_job(context, job_filter.search)
     if not job:
         job = await lookups.find_by_custom_id(context, job_filter)
     if job:
         return RedirectResponse(f"/jobs/{job.job_id}", 303)
+    lists_finished_jobs = context.param("state") in ("completed", "failed", "cancelled")
+    scan_limit = _LATER_SCAN if context.param("page") else _FIRST_SCAN
     request = job_api.ListJobsRequest(
         filter=job_filter,
         oldest_first=context.choice("order", {"newest": False, "oldest": True}, "newest"),
         skip_total=True,
         include_previews=True,
-        by_finish_time=context.param("state") in ("completed", "failed", "cancelled")
-        and not job_filter.flow_id,
-        scan_limit=_LATER_SCAN if context.param("page") else _FIRST_SCAN,
+        by_finish_time=lists_finished_jobs and not job_filter.flow_id,
+        scan_limit=scan_limit,
         **filters.paging(context),
     )
     page, queues = await asyncio.gather(
         context.admin.list_jobs(request), lookups.list_queues(context)
     )
     selected = filters.selected(context, "job")
+    # The number of jobs in each state comes from the queues' counters, which ignore other filters.
+    has_other_filters = bool(selected.keys() - {"queue", "state"} or job_filter.search)
+    has_all_queues = not queues.next_page_token
     counts = None
-    if (
-        selected.keys() <= {"queue", "state"}
-        and not job_filter.search
-        and not queues.next_page_token
-    ):
-        counts = formats.sum_counts(
-            queue.counts for queue in queues.queues if job_filter.queue in {"", queue.queue}
-        )
-    dead_letter_queues = {
-        queue.config.dead_letter_queue or queue.queue
-        for queue in queues.queues
-        if queue.config.dead_letter_queue or queue.config.dead_letter_job
-    }
+    if has_all_queues and not has_other_filters:
+        counts = _count_by_state(queues.queues, job_filter.queue)
+    dead_letter_queues = _dead_letter_queues(queues.queues)
     return context.render(
         "jobs.html",
         page=page,
@@ -66,6 +62,25 @@ async def index(context: Context) -> Response:
         selected=selected,
         has_dead_letters=job_filter.queue in dead_letter_queues,
     )
+
+
+def _count_by_state(queues: Sequence[Queue], queue_name: str) -> dict[str, int]:
+    """Return the number of jobs in each state in one queue, or in all if `queue_name` is empty."""
+    if queue_name:
+        queues = [queue for queue in queues if queue.queue == queue_name]
+    return formats.sum_counts(queue.counts for queue in queues)
+
+
+def _dead_letter_queues(queues: Sequence[Queue]) -> set[str]:
+    """Return the names of the queues that receive dead letters."""
+    names = set()
+    for queue in queues:
+        if queue.config.dead_letter_queue:
+            names.add(queue.config.dead_letter_queue)
+        elif queue.config.dead_letter_job:
+            # With only a job name configured, the queue receives its own dead letters.
+            names.add(queue.queue)
+    return names
 
 
 async def show(context: Context) -> Response:

@@ -51,17 +51,9 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
     if root.state == types.JOB_STATE_COMPLETED:
         # The flow's tree does not include the result.
         root = (await context.admin.get_job(job_api.GetJobRequest(job_id=root.job_id))).job
-    # A job that was never started has no log.
-    failed = [job for job in jobs if job.state == types.JOB_STATE_FAILED and job.starts > 0]
-    secondary = {
-        node.job.job_id
-        for node in proto_values.walk(flow.root)
-        if node.step.optional or node.step.cleanup
-    }
-    # False sorts first, so the cause of the failure is first, and optional or clean-up steps last.
-    failed.sort(key=lambda job: (job.job_id != root.caused_by_job_id, job.job_id in secondary))
+    failed = _failed_jobs_by_relevance(flow, cause_id=root.caused_by_job_id)
     started_at_ms = min((job.started_at_ms for job in jobs if job.started_at_ms), default=0)
-    # Runs before release 0.6 did not record them.
+    # Before release 0.6, a run did not record the default values of its template's parameters.
     lacks_defaults = bool(flow.template and not flow.defaults_json)
     failed_logs = await logs(context, failed[:_MAX_FAILED_LOGS], known=jobs)
     is_whole_run = not root.parent_ids  # The page can also show one part of a larger flow.
@@ -81,6 +73,22 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
         lacks_defaults=lacks_defaults,
         logs=failed_logs,
     )
+
+
+def _failed_jobs_by_relevance(flow: GetFlowResponse, *, cause_id: str) -> list[types.Job]:
+    """Return the flow's jobs that started and then failed.
+
+    The job `cause_id`, which made the run fail, comes first. Optional and clean-up steps come last.
+    """
+    nodes = list(proto_values.walk(flow.root))
+    failed = [
+        node.job
+        for node in nodes
+        if node.job.state == types.JOB_STATE_FAILED and node.job.starts > 0
+    ]
+    secondary_ids = {node.job.job_id for node in nodes if node.step.optional or node.step.cleanup}
+    # False sorts before True.
+    return sorted(failed, key=lambda job: (job.job_id != cause_id, job.job_id in secondary_ids))
 
 
 async def logs(

@@ -54,16 +54,34 @@ def _step(step: types.Step, *, cleanup: bool) -> flows.FlowTree:
 
 
 def grid(steps: list[FlowStep], runs: Sequence[flows.FlowTree], now_ms: int) -> list[Row]:
-    """Return a row for each of the template's steps, and then for those that only earlier revisions had."""
+    """Return a grid with one row per step and one column per run.
+
+    The template's current `steps` come first, followed by the steps that exist only in some runs.
+    A cell is None if its run lacks the step.
+    """
     columns = [{step.name: step for step in in_running_order(run)} for run in runs]
     rows = []
-    template_names = [step.name for step in steps]
-    run_names = [name for column in columns for name in column]
-    for name in dict.fromkeys(template_names + run_names):
+    current_names = [step.name for step in steps]
+    names_in_runs = [name for column in columns for name in column]
+    for name in dict.fromkeys(current_names + names_in_runs):
         cells = [column.get(name) for column in columns]
-        spans = filter(
-            None, (cell.span(now_ms) for cell in cells if cell and cell.phase == "completed")
-        )
-        usual_ms = median_low([end - start for start, end in spans] or [float("inf")])
-        rows.append(Row(name, cells, 2 * usual_ms + 1_000))
+        rows.append(Row(name, cells, slow_ms=_slow_threshold_ms(cells, now_ms)))
     return rows
+
+
+def _slow_threshold_ms(cells: list[FlowStep | None], now_ms: int) -> float:
+    """Return the duration above which a step counts as slow: twice its median, plus one second.
+
+    `cells` holds the step in each run. If it never completed, the threshold is infinite.
+    """
+    durations_ms = []
+    for cell in cells:
+        if not cell or cell.phase != "completed":
+            continue
+        span = cell.span(now_ms)
+        if span is not None:
+            start_ms, end_ms = span
+            durations_ms.append(end_ms - start_ms)
+    if not durations_ms:
+        return float("inf")
+    return 2 * median_low(durations_ms) + 1_000

@@ -75,28 +75,41 @@ async def find_stuck(
         flow_runs: The key of each FlowRun, by its flow ID. A flow without a FlowRun is reported
             under the key of its template. Runs that a scheduler started are ignored.
     """
-    suspects: dict[model.Key, types_pb2.Job] = {}
-    for queue in await _troubled_queues(brokers, namespace):
-        jobs = await _oldest_jobs(brokers, namespace, queue)
-        jobs = [job for job in jobs if job.flow_id and not job.scheduler]
-        templates = await _template_keys_by_flow(
-            brokers, namespace, {job.flow_id for job in jobs} - flow_runs.keys()
-        )
-        for job in jobs:
-            key = flow_runs.get(job.flow_id) or templates.get(job.flow_id)
-            if key is not None and len(suspects) < _MAX_STUCK:
-                suspects.setdefault(key, job)
+    suspects = await _find_suspect_jobs(brokers, namespace, flow_runs)
     stuck = {}
     for key, job in suspects.items():
         # `pooled` lists the queues that may lack a worker because a WorkerPool will start one. Pass
         # none, so that a pool that fails to start a worker is reported too.
-        cause = (await runs.inspect_job(brokers, namespace, job.job_id, pooled=())).blocker
+        inspection = await runs.inspect_job(brokers, namespace, job.job_id, pooled=())
+        cause = inspection.blocker
         if cause is None:
             continue
-        is_blocked = job.state == types_pb2.JOB_STATE_ACTIVE  # No other active job is a suspect.
+        # An active job is a suspect only if its worker reports it as blocked.
+        is_blocked = job.state == types_pb2.JOB_STATE_ACTIVE
         if cause.reason == Reason.NO_WORKER or is_blocked:
             stuck[key] = StuckRun(job.flow_id, cause)
     return stuck
+
+
+async def _find_suspect_jobs(
+    brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]
+) -> dict[model.Key, types_pb2.Job]:
+    """Return one job that may be stuck for each FlowRun or template, up to _MAX_STUCK in all.
+
+    `flow_runs` maps flow IDs to FlowRuns. A job whose flow has no FlowRun is listed under the
+    flow's template. Jobs that a scheduler started, or that belong to no flow, are ignored.
+    """
+    suspects: dict[model.Key, types_pb2.Job] = {}
+    for queue in await _troubled_queues(brokers, namespace):
+        oldest_jobs = await _oldest_jobs(brokers, namespace, queue)
+        jobs = [job for job in oldest_jobs if job.flow_id and not job.scheduler]
+        flows_without_flow_run = {job.flow_id for job in jobs} - flow_runs.keys()
+        templates = await _template_keys_by_flow(brokers, namespace, flows_without_flow_run)
+        for job in jobs:
+            key = flow_runs.get(job.flow_id) or templates.get(job.flow_id)
+            if key is not None and len(suspects) < _MAX_STUCK:
+                suspects.setdefault(key, job)
+    return suspects
 
 
 async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_service_pb2.Queue]:

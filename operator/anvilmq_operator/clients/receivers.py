@@ -57,25 +57,24 @@ async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | Non
     A namespace can name its own in a Secret, but only if the Helm chart lists the allowed hosts.
     Otherwise, the receiver comes from the chart's Secret, which is mounted in the operator's pod.
     """
-    try:
-        secret = await kube.find("Secret", namespace, SECRET) if settings.notice_hosts else None
-    except KubeError as error:
-        raise Refused(f"cannot read Secret {SECRET}: {error.message[:500]}") from None
+    secret = None
+    if settings.notice_hosts:
+        try:
+            secret = await kube.find("Secret", namespace, SECRET)
+        except KubeError as error:
+            raise Refused(f"cannot read Secret {SECRET}: {error.message[:500]}") from None
     if secret is None:
         directory = settings.notice_secret
         if not directory:
             return None
-        return _parse(
-            await asyncio.to_thread(_read_mounted_secret, Path(directory)), "the chart's Secret"
-        )
+        mounted_values = await asyncio.to_thread(_read_mounted_secret, Path(directory))
+        return _parse(mounted_values, "the chart's Secret")
     values = {name: base64.b64decode(value) for name, value in (secret.get("data") or {}).items()}
     receiver = _parse(values, f"Secret {SECRET}")
-    # The request uses this same parsed URL, so it cannot reach another host than the one that is
-    # checked.
-    if not any(
-        fnmatchcase(receiver.url.raw_host or "", pattern.lower())
-        for pattern in settings.notice_hosts
-    ):
+    # Check the parsed URL, which the request also uses, so that both agree on what the host is.
+    host = receiver.url.raw_host or ""
+    is_allowed = any(fnmatchcase(host, pattern.lower()) for pattern in settings.notice_hosts)
+    if not is_allowed:
         allowed = ", ".join(settings.notice_hosts)[:500]
         raise Refused(
             f"the host in Secret {SECRET} is not in the chart's notices.allowedHosts, which are {allowed}"
@@ -177,15 +176,20 @@ def _read_mounted_secret(directory: Path) -> dict[str, bytes]:
         raise Refused(f"cannot read the chart's Secret: {error.strerror}") from None
 
 
+def _text_of(values: Mapping[str, bytes], key: str) -> str:
+    """Return a Secret's value as stripped text, or "" if it is missing. Raises ValueError."""
+    return values.get(key, b"").decode("utf-8-sig").strip()
+
+
 def _parse(values: Mapping[str, bytes], source: str) -> Receiver:
     """Build a Receiver from a Secret's values, or raise Refused. `source` names the Secret in errors."""
     try:
-        body_format = Format(values.get("format", b"").decode("utf-8-sig").strip() or Format.JSON)
+        body_format = Format(_text_of(values, "format") or Format.JSON)
     except ValueError:
         raise Refused(f"the key format of {source} must be one of {', '.join(Format)}") from None
     try:
-        url = URL(values.get("url", b"").decode("utf-8-sig").strip())
-        authorization = values.get("authorization", b"").decode("utf-8-sig").strip()
+        url = URL(_text_of(values, "url"))
+        authorization = _text_of(values, "authorization")
         check_header("Authorization", authorization)
         is_http_url = url.scheme in ("http", "https") and url.host and url.port
         # A request cannot have both an Authorization header and credentials in its URL.

@@ -76,11 +76,13 @@ async def inspect_flow(
 async def flow_warnings(
     brokers: Brokers, namespace: str, root: flow_service_pb2.FlowTree
 ) -> list[str]:
-    """Return the first distinct warnings in a graph's log, which only some kinds of step can cause. Raises AnvilError."""
-    if not any(
+    """Return the first few distinct warnings in the log of a flow's root job. Raises AnvilError."""
+    # Only conditional steps, nested templates and clean-up steps cause warnings.
+    can_have_warnings = any(
         child.step.conditional or child.step.template or child.step.cleanup
         for child in root.children
-    ):
+    )
+    if not can_have_warnings:
         return []
     request = job_service_pb2.ListJobLogsRequest(job_id=root.job.job_id)
     log = await brokers.call(namespace, "ListJobLogs", lambda admin: admin.list_job_logs(request))

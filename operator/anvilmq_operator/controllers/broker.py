@@ -150,8 +150,9 @@ class _Reconciliation:
                 upgrade = await self._choose_image(observed)
                 # Choosing the image may have written the Broker's status.
                 observed = msgspec.structs.replace(observed, broker=self._resource)
-            # A backup precedes a change of image. Change nothing while it runs, because a restart
-            # would end it. If the pod lacks the backup's location, continue, so that it gets one.
+            # The data is backed up before the image changes. Change nothing while that backup runs,
+            # because a restart would end it. The exception is a pod that is not yet configured
+            # with the location in `spec.backup`. It must be updated before it can make the backup.
             spec = self._broker.spec
             if upgrade.is_backing_up and image_changes.has_backup_location(observed, spec):
                 break
@@ -184,32 +185,30 @@ class _Reconciliation:
         # The version is empty if no pod is ready, or if the broker does not respond.
         version = await self._fetch_version() if observed.serves else ""
         self._check_dashboard_options(version)
+        # The status says if a change is waiting for the broker's upgrade, or else for a backup.
         wait_message = self._replace_stall_with_upgrade_wait()
         if not wait_message and upgrade.is_backing_up:
             wait_message = upgrade.condition.message
-        storage = (
-            await self._fetch_storage()
-            if version and self._broker.spec.backup is not None
-            else None
-        )
+        storage = None
+        if version and self._broker.spec.backup is not None:
+            storage = await self._fetch_storage()  # The response has the state of the backups.
         # Only a Broker on PostgreSQL has a Deployment, whose replicas each report their state.
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
         outcome = Outcome(
-            version,
-            acted,
-            self._stalled,
-            self._rotating,
-            storage,
-            self._connection_error,
-            reports,
-            self._restore_held_at_ms,
+            version=version,
+            acted=acted,
+            stalled=self._stalled,
+            rotating=self._rotating,
+            storage=storage,
+            connection_error=self._connection_error,
+            reports=reports,
+            restore_held_at_ms=self._restore_held_at_ms,
             up_to_date=upgrade.condition,
             awaited=wait_message,
         )
         now = self._ctx.clock.wall_ms()
-        await self._finish(
-            observed, broker_status.status(observed, self._broker, outcome, now), outcome
-        )
+        status = broker_status.status(observed, self._broker, outcome, now)
+        await self._finish(observed, status, outcome)
 
     async def _choose_image(self, observed: plan.Observed) -> Step:
         """Advance the Broker's upgrade, and put the image to use now into `self._broker`.
@@ -313,18 +312,17 @@ class _Reconciliation:
         Each patch triggers a retry. The StatefulSet controller would otherwise back off for up to
         16 minutes.
         """
-        if (
-            observed.pod is None
-            and observed.warning
-            and observed.stateful_set is not None
-            and not self._stalled
-        ):
-            minute = conditions.rfc3339(self._ctx.clock.wall_ms() // 60_000 * 60_000)
-            metadata = observed.stateful_set["metadata"]
-            retried_at = (metadata.get("annotations") or {}).get(_RETRIED_AT)
-            if retried_at != minute:
-                patch = {"metadata": {"annotations": {_RETRIED_AT: minute}}}
-                await self._ctx.kube.patch("StatefulSet", self._namespace, n.NAME, patch)
+        # A warning Event with no pod means that the pod's creation was refused.
+        is_pod_refused = observed.pod is None and observed.warning
+        if not is_pod_refused or observed.stateful_set is None:
+            return
+        if self._stalled:
+            return  # The user must fix another problem first.
+        this_minute = conditions.rfc3339(self._ctx.clock.wall_ms() // 60_000 * 60_000)
+        annotations = observed.stateful_set["metadata"].get("annotations") or {}
+        if annotations.get(_RETRIED_AT) != this_minute:
+            patch = {"metadata": {"annotations": {_RETRIED_AT: this_minute}}}
+            await self._ctx.kube.patch("StatefulSet", self._namespace, n.NAME, patch)
 
     async def _act(self, observed: plan.Observed) -> bool:
         """Execute the planned actions and return whether another pass is needed."""
@@ -508,6 +506,12 @@ class _Reconciliation:
             # Recheck the namespace's resources, which may be waiting for the upgrade. A change of
             # readiness normally triggers that, but the Broker stays ready during a rolling upgrade.
             self._ctx.queue.add(model.Key(RESYNC, self._namespace, ""))
+        self._requeue_if_unfinished(observed, status, outcome)
+
+    def _requeue_if_unfinished(
+        self, observed: plan.Observed, status: dict[str, Any], outcome: Outcome
+    ) -> None:
+        """Schedule another reconciliation if the Broker has a problem or is still changing."""
         if conditions.reason_of(status, Condition.READY) == Reason.MIGRATING:
             self._ctx.queue.add(self._resource.key, MIGRATION_POLL_S)
         has_ready_pod = observed.serves
@@ -522,24 +526,29 @@ class _Reconciliation:
             self._requeue_with_backoff(self._ctx.settings.poll_seconds)
             return
         self._ctx.broker_backoff.forget(self._namespace)
-        # Poll in the remaining cases, because the operator does not watch pods, claims, Events or
-        # the broker's own state.
-        is_starting = not has_ready_pod and conditions.is_true(status, Condition.RECONCILING)
-        is_changing = conditions.reason_of(status, Condition.RECONCILING) in (
-            Reason.MIGRATING,
-            Reason.ROLLING_OUT,
-        )
-        awaits_new_token = outcome.rotating
-        is_paused_by_restore = outcome.restore_held_at_ms != 0
-        is_in_progress = is_starting or is_changing or awaits_new_token or is_paused_by_restore
-        # A terminating replica may be the leader, and no watch reports the election of the next.
-        if is_in_progress or any(map(pods.is_deleting, observed.replicas)):
+        if _needs_polling(observed, status, outcome):
             self._ctx.queue.add(self._resource.key, self._ctx.settings.poll_seconds)
 
     def _requeue_with_backoff(self, first_s: float) -> None:
         self._ctx.queue.add(
             self._resource.key, self._ctx.broker_backoff.next_s(self._namespace, first_s)
         )
+
+
+def _needs_polling(observed: plan.Observed, status: dict[str, Any], outcome: Outcome) -> bool:
+    """Return whether the Broker is in a temporary state whose end no watch would report.
+
+    The operator does not watch pods, claims, Events or the broker's own state.
+    """
+    is_starting = not observed.serves and conditions.is_true(status, Condition.RECONCILING)
+    reason = conditions.reason_of(status, Condition.RECONCILING)
+    is_changing = reason in (Reason.MIGRATING, Reason.ROLLING_OUT)
+    awaits_new_token = outcome.rotating
+    is_paused_by_restore = outcome.restore_held_at_ms != 0
+    if is_starting or is_changing or awaits_new_token or is_paused_by_restore:
+        return True
+    # A terminating replica may be the leader, in which case another one will be elected.
+    return any(pods.is_deleting(replica) for replica in observed.replicas)
 
 
 def _verdict(action: plan.Action, error: KubeError) -> Verdict | None:

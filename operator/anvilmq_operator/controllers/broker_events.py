@@ -13,24 +13,48 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 
 async def post_changes(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
     """Compare the new status with the Broker's previous one, and post an Event for each notable change."""
-    previous = broker.status
-    old_size = previous.get("storage", {}).get("capacity")
+    await _post_resize(events, broker, status)
+    await _post_unreachable(events, broker, status)
+    await _post_new_leader(events, broker, status)
+    await _post_database_change(events, broker, status)
+    await _post_migration_change(events, broker, status)
+
+
+async def _post_resize(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
+    """Post an Event if the volume is larger in the new `status` than in the Broker's old one."""
+    old_size = broker.status.get("storage", {}).get("capacity")
     size = status.get("storage", {}).get("capacity")
     if old_size and size and drift.quantity(size) > drift.quantity(old_size):
         await events.post(broker, "Resized", f"the volume was expanded to {size}")
 
+
+async def _post_unreachable(
+    events: Events, broker: model.Resource, status: Mapping[str, Any]
+) -> None:
+    """Post a warning if the broker has just become unreachable, except during an upgrade."""
     is_restarting = conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.UPGRADING
-    if conditions.is_true(previous, Condition.REACHABLE) and not is_restarting:
+    was_reachable = conditions.is_true(broker.status, Condition.REACHABLE)
+    if was_reachable and not is_restarting:
         reachable = conditions.find(status, Condition.REACHABLE)
         if reachable["status"] == Status.FALSE:
             await events.post(broker, Reason.UNREACHABLE, reachable["message"], warning=True)
 
-    if "leader" in status and status["epoch"] != previous.get("epoch"):
+
+async def _post_new_leader(
+    events: Events, broker: model.Resource, status: Mapping[str, Any]
+) -> None:
+    """Post an Event if the replicas have elected a leader. Each election starts a new epoch."""
+    if "leader" in status and status["epoch"] != broker.status.get("epoch"):
         await events.post(
             broker, "LeaderElected", f"{status['leader']} is the leader in epoch {status['epoch']}"
         )
 
-    old_database = conditions.find(previous, Condition.DATABASE_AVAILABLE)
+
+async def _post_database_change(
+    events: Events, broker: model.Resource, status: Mapping[str, Any]
+) -> None:
+    """Post an Event if the DatabaseAvailable condition has a new reason, and is True or False."""
+    old_database = conditions.find(broker.status, Condition.DATABASE_AVAILABLE)
     database = conditions.find(status, Condition.DATABASE_AVAILABLE)
     if database and database["reason"] != old_database.get("reason"):
         if database["status"] == Status.FALSE:
@@ -38,18 +62,19 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
         elif database["status"] == Status.TRUE:
             await events.post(broker, "DatabaseAvailable", "the broker is connected to PostgreSQL")
 
-    if migration.is_reported(status) and not migration.is_reported(previous):
-        await events.post(
-            broker,
-            "MigrationStarted",
-            f"moving the data to the {status['migration']['target']} store",
-        )
-    elif migration.is_reported(previous) and not migration.is_reported(status):
-        reason = (
-            "MigrationCompleted"
-            if status["store"] == previous["migration"]["target"]
-            else "MigrationCancelled"
-        )
+
+async def _post_migration_change(
+    events: Events, broker: model.Resource, status: Mapping[str, Any]
+) -> None:
+    """Post an Event if a migration of the data to another store has just started or ended."""
+    is_migrating = migration.is_reported(status)
+    was_migrating = migration.is_reported(broker.status)
+    if is_migrating and not was_migrating:
+        target = status["migration"]["target"]
+        await events.post(broker, "MigrationStarted", f"moving the data to the {target} store")
+    elif was_migrating and not is_migrating:
+        has_reached_target = status["store"] == broker.status["migration"]["target"]
+        reason = "MigrationCompleted" if has_reached_target else "MigrationCancelled"
         await events.post(broker, reason, f"the data is in the {status['store']} store")
 
 

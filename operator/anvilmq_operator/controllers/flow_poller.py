@@ -108,35 +108,42 @@ class FlowPoller:
                 await self._poll_namespace(namespace, entries, now)
 
     async def _poll_namespace(self, namespace: str, entries: list[Entry], now: float) -> None:
+        """Fetch the state of a namespace's flows in batches, and queue the FlowRuns that changed.
+
+        Each entry is a FlowRun, which is "open" until it finishes. Inspecting a flow, to find what
+        blocks it, takes several calls. Each poll therefore inspects only the open runs whose last
+        inspection is oldest. If the broker is unreachable, the remaining runs report an outage.
+        """
         entries.sort(key=lambda entry: self._inspected_ms.get(entry.key, -math.inf))
-        inspected = set([entry.key for entry in entries if entry.is_open][:MAX_INSPECTIONS])
+        open_keys = [entry.key for entry in entries if entry.is_open]
+        keys_to_inspect = set(open_keys[:MAX_INSPECTIONS])
         for start in range(0, len(entries), BATCH):
             batch = entries[start : start + BATCH]
             try:
                 summaries = await runs.summaries(
                     self._ctx.brokers, namespace, [entry.flow_id for entry in batch]
                 )
-                batch = [
+                open_or_retried = [
                     entry
                     for entry in batch
                     if self._is_active(entry, summaries.get(entry.flow_id), now)
                 ]
-                for entry in batch:
-                    await self._fetch_steps(
-                        entry, summaries.get(entry.flow_id), now, is_selected=entry.key in inspected
-                    )
+                for entry in open_or_retried:
+                    summary = summaries.get(entry.flow_id)
+                    is_selected = entry.key in keys_to_inspect
+                    await self._fetch_steps(entry, summary, now, is_selected=is_selected)
                 blockers = {
                     entry.key: await self._blocker(entry, summaries.get(entry.flow_id), now)
-                    for entry in batch
-                    if entry.key in inspected
+                    for entry in open_or_retried
+                    if entry.key in keys_to_inspect
                 }
             except (errors.AnvilError, KubeError) as error:
-                # KubeError is possible because an uncached endpoint is read from the API server.
+                # Looking up the broker's address in the Kubernetes API can raise KubeError.
                 self._ctx.log.info("follow_failed", namespace=namespace, error=str(error))
                 message = f"cannot reach the broker, so the flow's progress is unknown: {error}"
                 self._report_outage(entries[start:], Verdict(Reason.BROKER_NOT_READY, message))
                 return
-            for entry in batch:
+            for entry in open_or_retried:
                 if entry.is_open:
                     self._checked_ms[entry.key] = now
                 blocker = blockers.get(entry.key, self._last_blocker(entry))
@@ -193,8 +200,9 @@ class FlowPoller:
         except errors.NotFound:
             return
         latest = steps.statuses(flow.root)
-        # `is_reported` means that these steps need no new update of the FlowRun's status.
+        # Steps that are unchanged, and already in the FlowRun's status, need no new status update.
         is_reported = bool(known and known.is_reported and known.steps == latest)
+        # Describe the concurrency slot that the flow is waiting for, if any.
         slot_wait_message = steps.awaited_slot(
             flow.root, partial(self._name_of_run, entry.key.namespace)
         )

@@ -104,17 +104,10 @@ class ManagedPools:
             form = "http.url" if handler.http else "pod"
             field = f"the {form} of step {step}" if step else f"spec.jobTemplate.{form}"
             try:
-                if handler.http:
-                    if handler.http.url_from is None:
-                        check_url(handler.http.url)
-                    continue
-                sample = attempt.sample_pod(Pool(key.namespace, MANAGED_POOL, uid=""), handler)
-                if (volume := handler.workspace) is not None:
-                    # Mount the volume that a run's steps share, as a real pod would. One without a
-                    # size is inherited from an outer template, which may let pods use it together.
-                    is_shared = volume.access_mode == workspace.SHARED or not volume.size
-                    workspace.mount(sample, "sample", volume.mount_path, is_shared=is_shared)
-                await self._kube.create("Pod", sample, dry_run=True)
+                if not handler.http:
+                    await self._dry_run_pod(key.namespace, handler)
+                elif handler.http.url_from is None:  # Otherwise, the URL is in a Secret.
+                    check_url(handler.http.url)
             except (model.Malformed, ValueError) as error:
                 return Verdict(Reason.INVALID_TEMPLATE, f"{field}: {error}"), ""
             except KubeError as error:
@@ -132,6 +125,17 @@ class ManagedPools:
                     raise
         self._registry.dry_runs[key] = DryRun(self._clock.monotonic_ms(), denial, warning)
         return None, denial or warning
+
+    async def _dry_run_pod(self, namespace: str, handler: Handler) -> None:
+        """Create a sample of the handler's pod as a dry run. Raises KubeError if it is refused."""
+        sample = attempt.sample_pod(Pool(namespace, MANAGED_POOL, uid=""), handler)
+        volume = handler.workspace
+        if volume is not None:
+            # Mount the volume that a run's steps share, as a real pod would. A volume without a
+            # size is inherited from an outer template, which may let several pods use it at once.
+            is_shared = volume.access_mode == workspace.SHARED or not volume.size
+            workspace.mount(sample, "sample", volume.mount_path, is_shared=is_shared)
+        await self._kube.create("Pod", sample, dry_run=True)
 
     async def publish(self, resource: model.Resource) -> None:
         """Replace a resource's handlers in the pool. Raises KubeError or PoolTaken."""
@@ -258,12 +262,7 @@ class ManagedPools:
                 )
             return []
         before = _owned_handlers(live)
-        # A template can pin each run to the handlers that it started with, which the runner reads
-        # from a ControllerRevision. Once set, `readsRevisions` stays on, because pinned runs can
-        # still be active after their template has stopped pinning new ones.
-        reads_revisions = bool(live and live["spec"].get("readsRevisions")) or any(
-            entry.pins_runs for entry in self._registry.of(namespace, model.FLOW_TEMPLATE)
-        )
+        reads_revisions = self._runner_reads_revisions(namespace, live)
         # The runner can call the Kubernetes API only if it reads revisions or creates pods.
         has_kube_access = reads_revisions or any("pod" in item for item in before)
         handlers = await self._merge(
@@ -285,16 +284,26 @@ class ManagedPools:
         if reads_revisions:
             manifest["spec"]["readsRevisions"] = True
         # `_written` records the resources whose handlers are current in the pool, so that `sync`
-        # can skip a rebuild. A rebuild has all of them in `changes`, so it discards the old record.
-        is_rebuild = existing is not None
-        already_current: set[tuple[str, str]] = (
-            set() if is_rebuild else self._matched(namespace, live)
-        )
+        # can skip a rebuild. A rebuild passes `existing`, and has all of them in `changes`. Any
+        # other write adds `changes` to those that were current before.
+        current_resources = set(changes)
+        if existing is None:
+            current_resources |= self._matched(namespace, live)
         if live is None or handlers != before or drift.differs(manifest, live):
             live = await self._kube.apply(manifest)
             self._registry.remember(model.resource(model.WORKER_POOL, live))
-        self._written[namespace] = (_version(live), already_current | changes.keys())
+        self._written[namespace] = (_version(live), current_resources)
         return handlers
+
+    def _runner_reads_revisions(self, namespace: str, pool: Manifest | None) -> bool:
+        """Return whether the runner must read earlier handlers from ControllerRevisions.
+
+        It must if a template pins each run to the handlers that the run started with. Once the pool
+        has this setting, it stays on, because pinned runs can outlast their template's pinning.
+        """
+        if pool and pool["spec"].get("readsRevisions"):
+            return True
+        return any(entry.pins_runs for entry in self._registry.of(namespace, model.FLOW_TEMPLATE))
 
     async def _merge(
         self,
@@ -343,28 +352,25 @@ class ManagedPools:
             the pool, so that the next sync finds them and tries again, even after a restart.
         """
         kept_names = {item["name"] for item in handlers}
-        # Each handler has exactly one queue, which it shares only with the other handlers of its
-        # resource.
-        kept_queues = {item["queues"][0] for item in handlers}
+        kept_queues = {_queue_of(item) for item in handlers}
         removed = [item for item in before if item["name"] not in kept_names]
         placeholders = []
         # A queue that has lost all of its handlers is cleaned up once, using any one of them.
         abandoned_queues = {
-            item["queues"][0]: item for item in removed if item["queues"][0] not in kept_queues
+            _queue_of(item): item for item in removed if _queue_of(item) not in kept_queues
         }
         for item in abandoned_queues.values():
             is_done = await self._removed_handlers.clean_up(namespace, item)
             if not is_done:
                 owner = item["owner"]
-                placeholders.append(
-                    item | {"name": f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"}
-                )
+                placeholder_name = f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"
+                placeholders.append(item | {"name": placeholder_name})
         # A removed handler whose queue remains was one step of a template. With Kubernetes access,
         # the runner looks for that step in the template's earlier revisions, and runs or fails its
         # jobs. Without that access, the operator must fail the runs that need the step.
         if not has_kube_access:
             for item in removed:
-                if item["queues"][0] in kept_queues:
+                if _queue_of(item) in kept_queues:
                     await self._removed_handlers.fail_runs_of_step(namespace, item)
         return placeholders
 
@@ -415,6 +421,12 @@ def _version(pool: Manifest) -> object:
 
 def _owned_handlers(pool: Manifest | None) -> list[Manifest]:
     return [item for item in pool["spec"].get("handlers", ()) if "owner" in item] if pool else []
+
+
+def _queue_of(handler: Manifest) -> str:
+    """Return a handler's only queue, which it shares with the other handlers of its resource."""
+    queue: str = handler["queues"][0]
+    return queue
 
 
 def _needs(handler: Manifest) -> str:

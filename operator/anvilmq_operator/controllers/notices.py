@@ -161,13 +161,7 @@ class Notices:
         if self._clock.monotonic_ms() < state.next_request_ms:
             return
         await self._find_stuck_runs(namespace, state)
-        # Give up on old changes of deleted resources.
-        for (key, topic), change in list(state.pending.items()):
-            if (
-                key not in state.resources
-                and self._clock.wall_ms() - change.at_ms > plan.MAX_AGE_MS
-            ):
-                del state.pending[key, topic]
+        self._drop_expired_changes(state)
         for followed in state.resources.values():
             self._update_pending(state, followed)
         if state.pending:
@@ -179,6 +173,13 @@ class Notices:
         await self._save(state)
         if not (state.resources or state.pending):
             del self._namespaces[namespace]
+
+    def _drop_expired_changes(self, state: _Namespace) -> None:
+        """Give up on the unsent changes of deleted resources that are older than MAX_AGE_MS."""
+        for (key, topic), change in list(state.pending.items()):
+            is_deleted = key not in state.resources
+            if is_deleted and self._clock.wall_ms() - change.at_ms > plan.MAX_AGE_MS:
+                del state.pending[key, topic]
 
     async def _find_stuck_runs(self, namespace: str, state: _Namespace) -> None:
         """Ask a healthy broker which templates and FlowRuns have a stuck run, at most once per notice interval.
@@ -265,27 +266,25 @@ class Notices:
         has_lookup_failed = receiver is None and error not in ("", _NO_RECEIVER)
         state.lacks_receiver = receiver is None and not has_lookup_failed
         self._set_error(namespace, state, error)
-        # The interval doubles with each consecutive failure after the first.
-        factor = min(2 ** max(0, state.consecutive_failures - 1), _MAX_BACKOFF)
-        state.next_request_ms = (
-            self._clock.monotonic_ms() + self._settings.notice_interval_seconds * 1_000 * factor
-        )
+        self._delay_next_request(state)
         if error:
             return
         for change in changes:
-            subject = change.subject
-            followed = state.find(subject.key, subject.uid)
-            # The resource may have changed during the post, so remove the pending change only if it
-            # is the one sent.
-            latest = state.pending.get((subject.key, change.topic))
-            if latest is not None and (latest.reason, latest.at_ms) == (
-                change.reason,
-                change.at_ms,
-            ):
-                del state.pending[subject.key, change.topic]
+            _remove_pending(state, change)
+            followed = state.find(change.subject.key, change.subject.uid)
             if followed is not None and receiver is not None:
                 followed.record = replace(followed.record, **change.updates)
                 self._update_pending(state, followed)
+
+    def _delay_next_request(self, state: _Namespace) -> None:
+        """Set the earliest time of the namespace's next notice.
+
+        The interval doubles with each consecutive failure after the first, up to a limit.
+        """
+        doublings = max(0, state.consecutive_failures - 1)
+        factor = min(2**doublings, _MAX_BACKOFF)
+        delay_ms = self._settings.notice_interval_seconds * 1_000 * factor
+        state.next_request_ms = self._clock.monotonic_ms() + delay_ms
 
     async def _post(
         self, namespace: str, receiver: receivers.Receiver, changes: list[Change]
@@ -328,17 +327,16 @@ class Notices:
         unsaved = [
             followed for followed in state.resources.values() if followed.record != followed.saved
         ]
-        # Save the records without problems first. If the operator restarts before a recovery is
-        # saved, the status still lists the old problem as reported, and its next occurrence gets no
-        # notice.
-        for followed in sorted(unsaved, key=lambda one: bool(one.record.reasons)):
+        # Save the records that list no problem first, because a lost recovery does more harm. If
+        # the operator restarted before saving one, the status would still list the old problem as
+        # reported, and its next occurrence would get no notice.
+        unsaved.sort(key=lambda followed: bool(followed.record.reasons))
+        for followed in unsaved:
             key = followed.subject.key
             record = followed.record
-            # This is a merge patch, so the saved fields that the new record lacks are set to None
-            # to remove them.
-            fields = dict.fromkeys(msgspec.to_builtins(followed.saved)) | msgspec.to_builtins(
-                record
-            )
+            # In a merge patch, None removes a field. Remove each old field that is not set again.
+            removals = dict.fromkeys(msgspec.to_builtins(followed.saved), None)
+            fields = removals | msgspec.to_builtins(record)
             try:
                 await self._kube.save_notice(key, followed.subject.uid, fields)
             except KubeError as error:
@@ -352,6 +350,16 @@ class Notices:
                     )
                     return
             followed.saved = record
+
+
+def _remove_pending(state: _Namespace, change: Change) -> None:
+    """Remove a change from the pending ones, unless a newer one replaced it while it was sent."""
+    pending_key = (change.subject.key, change.topic)
+    latest = state.pending.get(pending_key)
+    if latest is None:
+        return
+    if latest.reason == change.reason and latest.at_ms == change.at_ms:
+        del state.pending[pending_key]
 
 
 def _set_failure_baseline(followed: _Followed, count: int) -> None:

@@ -108,21 +108,17 @@ async def _describe(
     ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
 ) -> dict[str, Any]:
     """Return the status with the broker's description of the schedule, and with the current warnings."""
-    own_warnings = _workspace_warnings(ctx, resource)
-    if warning := ctx.registry.dry_run(resource.key).warning:
-        own_warnings.append(warning)
-    if ctx.misses_failed_runs(model.JOB_SCHEDULER, broker):
-        own_warnings.append(_NO_NOTICES)
+    operator_warnings = _operator_warnings(ctx, resource, broker)
     # Ask the broker again whenever there are warnings, because one can expire without an edit, as
     # a warning about a daylight saving change does.
-    has_warnings = "warnings" in status or bool(own_warnings)
+    has_warnings = "warnings" in status or bool(operator_warnings)
     is_current = plan.is_applied(resource) and "description" in status and not has_warnings
     if is_current:
         return status
     if "description" in ctx.statuses.undeclared(resource.key.kind):
         return status  # The installed CRD is outdated, and would drop the field.
     schedule = definitions.scheduler_request(resource, ctx.settings.manager).scheduler.spec.schedule
-    cleared = {
+    bare_status = {
         name: value for name, value in status.items() if name not in ("description", "warnings")
     }
     try:
@@ -130,18 +126,29 @@ async def _describe(
     except errors.AnvilError as error:
         ctx.log.info("broker_silent", namespace=resource.key.namespace, error=str(error))
         # The old description and warnings are still right only if the spec has not changed.
-        return status if plan.is_applied(resource) else cleared
-    status = cleared | {"description": preview.description[: conditions.MAX_MESSAGE]}
-    spec_pitfalls = pitfalls.of_scheduler(resource.spec)
-    if warnings := [
-        *preview.warnings,
-        *own_warnings,
-        *(f"spec.{warning}" for warning in spec_pitfalls),
-    ]:
-        status["warnings"] = [
+        return status if plan.is_applied(resource) else bare_status
+    new_status = dict(bare_status)
+    new_status["description"] = preview.description[: conditions.MAX_MESSAGE]
+    spec_warnings = [f"spec.{warning}" for warning in pitfalls.of_scheduler(resource.spec)]
+    warnings = [*preview.warnings, *operator_warnings, *spec_warnings]
+    if warnings:
+        new_status["warnings"] = [
             warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]
         ]
-    return status
+    return new_status
+
+
+def _operator_warnings(
+    ctx: Context, resource: model.Resource, broker: view.BrokerView
+) -> list[str]:
+    """Return the warnings about a scheduler's workspace, its pod's dry run and an old broker."""
+    warnings = _workspace_warnings(ctx, resource)
+    pod_warning = ctx.registry.dry_run(resource.key).warning
+    if pod_warning:
+        warnings.append(pod_warning)
+    if ctx.misses_failed_runs(model.JOB_SCHEDULER, broker):
+        warnings.append(_NO_NOTICES)  # The broker is too old to count failed runs for notices.
+    return warnings
 
 
 def _workspace_warnings(ctx: Context, resource: model.Resource) -> list[str]:
@@ -154,8 +161,14 @@ def _workspace_warnings(ctx: Context, resource: model.Resource) -> list[str]:
 async def _sync_previous(
     ctx: Context, resource: model.Resource, status: dict[str, Any]
 ) -> dict[str, Any]:
-    """Apply spec.suspend to the generation that the broker still has, and mention that generation in the status."""
-    namespace, suspend = resource.key.namespace, bool(resource.spec.get("suspend"))
+    """Apply `spec.suspend` to the scheduler's previous generation, and return the updated status.
+
+    After an edit is rejected, the broker keeps running the previous generation, and the user must
+    still be able to pause it. The status gets that generation's number and runs. It is returned
+    unchanged if the broker has no earlier generation of this resource.
+    """
+    namespace = resource.key.namespace
+    suspend = bool(resource.spec.get("suspend"))
     get = pb.GetSchedulerRequest(name=resource.key.name)
     try:
         get_response = await ctx.brokers.call(
@@ -174,17 +187,19 @@ async def _sync_previous(
     except (errors.NotFound, errors.InvalidArgument):
         # The previous generation is gone or has become invalid too, so it cannot create runs.
         return status
-    note = (
-        f" (generation {stored.owner.generation} is {'suspended' if suspend else 'still running'})"
-    )
-    annotated = [
-        item | {"message": item["message"] + note}
-        if item["type"] in (Condition.READY, Condition.STALLED) and item["message"]
-        else item
-        for item in status["conditions"]
-    ]
+    state = "suspended" if suspend else "still running"
+    status = _with_message_suffix(status, f" (generation {stored.owner.generation} is {state})")
     now = ctx.clock.wall_ms()
-    status = plan.with_condition(
-        resource, status | {"conditions": annotated}, view.suspended(resource), now
-    )
+    status = plan.with_condition(resource, status, view.suspended(resource), now)
     return plan.with_runs(resource, status, plan.stored_of(stored), now)
+
+
+def _with_message_suffix(status: dict[str, Any], suffix: str) -> dict[str, Any]:
+    """Return the status with `suffix` added to its non-empty Ready and Stalled messages."""
+    updated = []
+    for condition in status["conditions"]:
+        if condition["type"] in (Condition.READY, Condition.STALLED) and condition["message"]:
+            updated.append(condition | {"message": condition["message"] + suffix})
+        else:
+            updated.append(condition)
+    return status | {"conditions": updated}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from anvilmq import errors
@@ -40,8 +40,8 @@ class TemplateKind(Kind):
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
         """Send the template to the broker, and return its stored state with any warnings.
 
-        Its handlers are first saved in a ControllerRevision, for the runs that stay pinned to this
-        version of it.
+        Its pod and HTTP handlers are first saved in a ControllerRevision. A run that is "pinned"
+        keeps using that revision after the template is edited.
         """
         ctx = self.ctx
         resource = self.resource
@@ -53,18 +53,12 @@ class TemplateKind(Kind):
         owner = response.template.owner
         runs = response.template.runs
         await self._adopt_restored_revisions(runs.outdated_spec_hashes)
-        spec_warnings = [
-            *map(self.with_manifest_fields, response.template.warnings),
-            *self._pitfalls(),
-        ]
         is_edit = (
             "appliedHash" in resource.status and resource.status["appliedHash"] != owner.spec_hash
         )
-        reused_version_warnings = await self._check_version(owner.spec_hash, is_edit=is_edit)
-        dry_run = ctx.registry.dry_run(resource.key)
-        pod_warnings = [message for message in (dry_run.denial, dry_run.warning) if message]
-        warnings = [*pod_warnings, *reused_version_warnings, *spec_warnings]
-        warnings = [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
+        warnings = await self._collect_warnings(
+            response.template.warnings, owner.spec_hash, is_edit=is_edit
+        )
         # A broker without this feature does not check templates for warnings. Report None for
         # "not checked" then, because an empty list would mean that the template passed the check.
         is_unchecked = self.broker.lacks("graph_composition") and not warnings
@@ -81,6 +75,23 @@ class TemplateKind(Kind):
             message = job_reasons.edit_reaches_runs(runs.unpinned)
             await ctx.events.post(resource, "ActiveRunsAffected", message, warning=True)
         return stored, response.outcome
+
+    async def _collect_warnings(
+        self, broker_warnings: Iterable[str], spec_hash: str, *, is_edit: bool
+    ) -> list[str]:
+        """Return the operator's and the broker's warnings, shortened to fit the status.
+
+        They concern pods that the cluster refused in a dry run, an edit that reuses a
+        `spec.version`, and likely mistakes in the spec.
+        """
+        # The broker names protobuf fields, so rewrite them as the manifest's fields.
+        spec_warnings = [self.with_manifest_fields(warning) for warning in broker_warnings]
+        spec_warnings += self._pitfalls()
+        reused_version_warnings = await self._check_version(spec_hash, is_edit=is_edit)
+        dry_run = self.ctx.registry.dry_run(self.resource.key)
+        pod_warnings = [message for message in (dry_run.denial, dry_run.warning) if message]
+        warnings = [*pod_warnings, *reused_version_warnings, *spec_warnings]
+        return [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
 
     async def _adopt_restored_revisions(self, needed_spec_hashes: Collection[str]) -> None:
         """Take over the revisions that the template had under its UID before a cluster restore."""
@@ -157,15 +168,16 @@ class TemplateKind(Kind):
         outlines = self.ctx.registry.outlines[self.namespace]
         own_outline = workspaces.outline(self.resource.spec)
         current = [
-            one[: conditions.MAX_MESSAGE]
-            for one in workspaces.sharing_warnings(own_outline, outlines)
+            warning[: conditions.MAX_MESSAGE]
+            for warning in workspaces.sharing_warnings(own_outline, outlines)
         ]
         current += shared_slots.warnings(own_outline, outlines)
         if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker):
             current.append(_NO_NOTICES)
         # The prefixes identify the old versions of those warnings. All other warnings are kept.
         prefixes = (workspaces.WARNING_PREFIX, shared_slots.WARNING_PREFIX, _NO_NOTICES)
-        others = [one for one in status.get("warnings", ()) if not one.startswith(prefixes)]
+        old_warnings = status.get("warnings", ())
+        others = [warning for warning in old_warnings if not warning.startswith(prefixes)]
         if definition.is_applied(self.resource):
             # Check the spec for likely mistakes again, in case an older operator with fewer checks
             # applied it.
