@@ -37,8 +37,9 @@ def release(tx: Transaction, command: ReleaseDeduplication) -> Applied:
 def release_ended(tx: Transaction) -> list[Effect]:
     """Release the deduplication IDs of the jobs that the current command finished or deleted.
 
-    If a pending job was waiting for an ID, it becomes the holder and is queued. This must run after
-    the command's handler, which could otherwise overwrite that job with an outdated copy.
+    If a pending job was waiting for an ID, it becomes the holder and is queued. Otherwise an ID
+    with a TTL can stay reserved until it expires. This must run after the command's handler, which
+    could otherwise overwrite the pending job with an outdated copy.
     """
     ended, tx.staged.ended_deduplicated = tx.staged.ended_deduplicated, []
     keyed = [(_key_of(tx, job), job) for job in ended]

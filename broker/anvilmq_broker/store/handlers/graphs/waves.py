@@ -104,7 +104,8 @@ class Wave:
         dependency_rows = tx.db.run_each("dependency_outcomes", dependents) if dependents else []
         self._dependencies = graph_rows.outcomes(dependency_rows)
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
-        # The steps that a completed step depends on. A graph's default result leaves them out.
+        # The steps that a completed step, other than a clean-up step, depends on. A graph's default
+        # result leaves them out.
         self._with_completed_dependent = {
             number for _, number, *_, completed_dependent in step_rows if completed_dependent
         }
