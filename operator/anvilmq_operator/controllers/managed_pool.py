@@ -263,17 +263,18 @@ class ManagedPools:
             return []
         before = _owned_handlers(live)
         reads_revisions = self._runner_reads_revisions(namespace, live)
-        # The runner can call the Kubernetes API only if it reads revisions or creates pods.
+        # The runner is allowed to call the Kubernetes API only if it needs to: to read a template's
+        # earlier handlers from ControllerRevisions, or to create pods.
         has_kube_access = reads_revisions or any("pod" in item for item in before)
         handlers = await self._merge(
             namespace, before, changes, existing, has_kube_access=has_kube_access
         )
         # Cancel before writing the pool, so that the next sync repeats the cancellation if the
         # operator crashes.
-        handlers += await self._cancel_removed(
+        placeholders = await self._cancel_removed(
             namespace, before, handlers, has_kube_access=has_kube_access
         )
-        handlers.sort(key=lambda item: item["name"])
+        handlers = sorted(handlers + placeholders, key=lambda item: item["name"])
         if not handlers:
             if live is not None:
                 await self._kube.delete(
@@ -283,11 +284,11 @@ class ManagedPools:
         manifest = self._render(namespace, handlers)
         if reads_revisions:
             manifest["spec"]["readsRevisions"] = True
-        # `_written` records the resources whose handlers are current in the pool, so that `sync`
-        # can skip a rebuild. A rebuild passes `existing`, and has all of them in `changes`. Any
-        # other write adds `changes` to those that were current before.
+        # Remember which resources have their current handlers in the pool, so that `sync` need not
+        # read every resource again.
         current_resources = set(changes)
-        if existing is None:
+        changes_cover_every_resource = existing is not None
+        if not changes_cover_every_resource:
             current_resources |= self._matched(namespace, live)
         if live is None or handlers != before or drift.differs(manifest, live):
             live = await self._kube.apply(manifest)

@@ -40,7 +40,7 @@ class _Followed:
         member: The Broker's image, health and turn, as the rules in `plan.upgrade` see them.
         changes: The latest changes of its image, newest first.
         is_blocked: Whether its last reconciliation ended before it could have taken a turn.
-        is_too_old: Whether its own spec needs a newer broker.
+        is_too_old: Whether its spec uses a field that its current image does not support.
     """
 
     uid: str
@@ -122,7 +122,7 @@ class Upgrades:
             self._queue_affected()
 
     def set_too_old(self, namespace: str, *, is_too_old: bool) -> None:
-        """Record whether a Broker's own spec needs a newer broker."""
+        """Record whether a Broker's image is too old for its spec, so that it is upgraded first."""
         if followed := self._followed.get(namespace):
             followed.is_too_old = is_too_old
 

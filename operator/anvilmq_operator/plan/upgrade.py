@@ -255,11 +255,16 @@ def has_failed(member: Member, policy: Policy, now_ms: int) -> bool:
 def condition(
     member: Member, image: str, state: Progress, policy: Policy, *, is_backing_up: bool
 ) -> DesiredCondition:
-    """Build the UpToDate condition of a Broker that is given `image`. It never names another tenant's namespace."""
+    """Build a Broker's UpToDate condition. It never names another tenant's namespace.
+
+    `image` is the one that the Broker is to run now. It is the old image until the Broker's turn
+    comes, and then the new one, `policy.image`.
+    """
     phase = _phase(member, policy)
     if phase is Phase.FAILED:
         message = f"the broker did not become ready with {policy.image} during its turn"
         if member.has_new_volume:
+            # A start on an empty volume does not show that the image can open the old data.
             message = f"the broker has not shown that {policy.image} can open its data, because its volume was replaced"
         if not state.is_proven and policy.limit != 0:
             message += ", so no other broker is upgraded"

@@ -112,10 +112,13 @@ class Lanes:
         """Return the response, or None if the batch must be resent as a unary call."""
         deadline = self._clock.monotonic() + timeout_s
         response = await self._stream.send(frame, timeout_s)
-        # If the token loses its scope, an open stream rejects each job, whereas a new call fails as
-        # a whole.
-        if response is None or any(response.job_ids):
+        if response is None:
+            return None
+        has_added_a_job = any(response.job_ids)  # A rejected job has an empty ID.
+        if has_added_a_job:
             return response
+        # Nothing was added, so it is safe to resend the batch. If the cause is a token that has
+        # lost its scope, the unary call raises one clear error instead of rejecting each job.
         if response.HasField("refused"):
             error = errors.from_item_error(response.refused)
             if retry.is_transient(error):

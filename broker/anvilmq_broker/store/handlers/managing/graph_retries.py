@@ -406,13 +406,14 @@ class StoredGraph:
 
         The retry reopens those graphs, which would then count a missing step as a failure.
         """
+        # The path starts at `target`, and leads up through the graphs that contain it.
         path = [self.jobs[number] for number in self._path(target.number)]
         completed = (job.number for job in path if job.state is State.COMPLETED)
         steps_of_completed = (step for number in completed for step in self._steps[number].values())
         has_steps = all(step in self.jobs for step in steps_of_completed)
         # A jobless node, such as a graph or a loop, has no handler and runs from its definition.
         has_definitions = all(job.number in self._step_infos for job in path if job.is_jobless)
-        # The path ends at the root (level 1) or at a called job, unless an ancestor was deleted.
+        # A whole path ends at the flow's root (level 1), or at a job that a durable handler called.
         outermost = path[-1]
         has_ancestors = outermost.level == 1 or outermost.called
         if has_steps and has_definitions and has_ancestors:
