@@ -220,22 +220,22 @@ class RemovedHandlers:
         """Return the steps to cancel so that runs which cannot succeed free their slots.
 
         A run with an unrunnable step cannot succeed. Its other steps, such as a pending approval,
-        could still keep its concurrency slot forever. They are returned last first, without the
-        clean-up steps. The runs of nested templates are checked too.
+        could still keep its concurrency slot forever. Clean-up steps are not returned. The runs of
+        nested templates are checked too.
         """
         to_cancel: list[flow_service_pb2.FlowTree] = []
         descendants = [node for node, _ in _unfinished_nodes(root)]
         for parent in (root, *descendants):
             steps = [step for step in parent.children if not step.job.finished_at_ms]
-            siblings = [step for step in steps if not is_unrunnable(step) and not step.step.cleanup]
-            # A step that runs a nested template is left out, because this loop visits it as a
-            # `parent`.
+            runnable = [step for step in steps if not is_unrunnable(step) and not step.step.cleanup]
+            # A nested template is checked in its own iteration, so only ordinary steps count here.
             unrunnable = [step for step in steps if is_unrunnable(step) and not step.step.template]
-            if not siblings or not unrunnable:
+            if not runnable or not unrunnable:
                 continue
             # Any one of these jobs shows whether their run has a concurrency limit.
             if await self._needs_slot(namespace, unrunnable[0].job.job_id):
-                to_cancel += reversed(siblings)
+                # Go backwards, because cancelling a step can start one that follows it.
+                to_cancel += reversed(runnable)
         return to_cancel
 
     async def _needs_slot(self, namespace: str, job_id: str) -> bool:

@@ -85,11 +85,12 @@ class RunLine:
         pending = line[key.name]
         pending.has_begun_submission = "submitTime" in resource.status
         reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
-        # Arrival numbers are lost when the operator restarts, which would reorder runs during a
-        # long wait. To keep their order stable, clear the numbers as soon as such a wait begins.
+        # A restart of the operator loses the arrival numbers, and leaves the order by name. Switch
+        # to that order as soon as a long wait begins, so that a restart during it changes nothing.
+        is_broker_unavailable = reason in WAITING
         if reason == Reason.TEMPLATE_NOT_READY:  # Clear this run's, and those of earlier arrivals.
             self._forget_arrivals(key.namespace, up_to=pending.arrival)
-        elif reason in WAITING:  # The broker is unavailable, which delays every run.
+        elif is_broker_unavailable:  # This delays every run.
             self._forget_arrivals(key.namespace, up_to=math.inf)
         if not self._can_start(pending):
             self._wake_followers(key)  # They may pass a run that cannot start.

@@ -530,12 +530,14 @@ def _sample_quantity(container: Mapping[str, Any], resource: str | int) -> Any:
 
 
 def _is_replaceable(string: pod_references.PodString, handler: Handler) -> bool:
-    """Return whether a handler can replace every reference in a string, so that no `$` remains.
+    """Return whether a handler can replace the references in an image, a key or a quantity.
 
     Any handler can use `$(data.FIELD)`. Only a step has the flow's values, such as `$(params.day)`.
     """
-    is_available = _is_step(handler) or not string.flow_references
-    return is_available and "$" not in pod_references.REFERENCE.sub("", string.text)
+    has_values = _is_step(handler) or not string.flow_references
+    # These fields cannot contain `$`, so one outside a reference would make the pod invalid.
+    has_stray_dollar = "$" in pod_references.REFERENCE.sub("", string.text)
+    return has_values and not has_stray_dollar
 
 
 def _split_image(string: pod_references.PodString, handler: Handler) -> tuple[str, str]:
