@@ -289,10 +289,11 @@ class DurableCalls:
         drive_sync(waits.compensate_on_cancel(self._blocking("compensate_on_cancel"), timeout))
 
     async def patched(self, name: str) -> bool:
-        """Return whether this job takes a change of the handler's code. The decision is saved with the job.
+        """Return whether this job should use the new branch after a change to the handler's code.
 
-        It is False only for a job that passed this point before the change. Once it is True, code
-        that lacks this call holds the job instead of running it. Do not call it inside a step.
+        The answer is saved with the job. It is False only for a job that passed this point before
+        the change. Once it is True, a worker whose code lacks this call does not run the job, and
+        sets it aside as a held job. Do not call it inside a step.
 
         Args:
             name: A name for the change. It has one decision for each job, even in a loop.

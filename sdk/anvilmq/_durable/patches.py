@@ -1,4 +1,4 @@
-"""Decides and saves whether a job takes a change of its handler's code."""
+"""Decides and saves whether a job uses the new branch after a change to its handler's code."""
 
 from __future__ import annotations
 

@@ -59,8 +59,8 @@ def by_count(patch: PolicyPatch | None, completed: int, failed: int) -> PolicyPa
 def with_handler_limits(policy: Policy, limits: HandlerLimits, attempt: int) -> Policy:
     """Apply the limits declared by the worker's job handler wherever the job set none (rule 1.15).
 
-    The limit is raised to the current attempt, although manual retries can take that past the
-    highest limit.
+    The job may already have had more attempts than the handler allows, so `max_attempts` is raised
+    to cover the current one. It is capped at MAX_ATTEMPTS, the highest value that can be stored.
     """
     own_attempts, own_timeout = _own_limits(policy)
     if not own_attempts and limits.max_attempts is not None:

@@ -3,7 +3,7 @@ import { checkCheckpointName, permanently, type Run } from "./run";
 
 const { PATCH } = api.CheckpointKind;
 
-/** Decides and saves whether a job takes a change of its processor's code. */
+/** Decides and saves whether a job uses the new branch after a change to its processor's code. */
 export async function patched(run: Run, name: string, isDeprecated: boolean): Promise<boolean> {
   permanently(() => checkCheckpointName(name, "name"));
   run.forbidInStep(name, "be a patch");

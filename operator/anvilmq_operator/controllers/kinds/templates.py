@@ -34,8 +34,9 @@ class TemplateKind(Kind):
 
     def __init__(self, ctx: Context, resource: model.Resource, broker: BrokerView) -> None:
         super().__init__(ctx, resource, broker)
-        # This edit may remove the pool's last handler, and its revisions must still be swept.
-        self._had_pool = ctx.managed_pools.is_used(self.namespace)
+        # Only a namespace with a managed pool has revisions. Check for the pool now, because this
+        # edit may remove its last handler, and the revisions must still be deleted afterwards.
+        self._may_have_revisions = ctx.managed_pools.is_used(self.namespace)
 
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
         """Send the template to the broker, and return its stored state with any warnings.
@@ -153,8 +154,7 @@ class TemplateKind(Kind):
             status["lastRun"] = stored.last_run
         # The sweep deletes unused revisions, and refreshes these two counts in the status.
         has_run_counts = {"outdatedRuns", "uncountedRuns"} & {*status, *resource.status}
-        may_have_revisions = self._had_pool  # Handlers need the namespace's managed WorkerPool.
-        if may_have_revisions or has_run_counts:
+        if self._may_have_revisions or has_run_counts:
             return await revisions.sweep(self.ctx, resource, status)
         return status
 
