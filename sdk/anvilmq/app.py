@@ -86,9 +86,9 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             `ANVILMQ_CLIENT_KEY_FILE`.
         codec: An object that transforms payloads and results, for example to encrypt them. Its
             `encode` and `decode` methods each take and return the data and its content type.
-        strict_payloads: Reject every payload and result that would not arrive equal. By default,
-            conversions such as a tuple that arrives as a list are allowed, and are logged once per
-            job type.
+        strict_payloads: Reject a payload or result if encoding and decoding it would change it. By
+            default, changes such as a tuple that arrives as a list are allowed, and are logged once
+            per job type.
     """
 
     def __init__(
@@ -159,9 +159,10 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
                 setting.
             ignore_result: Discard whatever the handler returns, so that the job completes without a
                 result.
-            strict: Recommended for durable handlers. Each retry of a step starts a new run, a
-                cancellation stops called jobs before the handler compensates, and the job is held
-                if a replay cannot show what the first run saw.
+            strict: Apply stricter rules to a durable handler, which is recommended. To retry a
+                step, the handler runs again from its first line. A cancellation stops the jobs that
+                the handler has called before it compensates. The job is held if the handler skips a
+                saved step, or reads a part of a step's exception that was not saved.
             on_final_failure: A sync or async function that the worker calls with
                 `(job, args, error)` when an attempt has failed and the job will not be retried. Its
                 exceptions are logged.
@@ -260,8 +261,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
     def handle(self, job_id: str) -> Handle[Any]:
         """Return a handle to any job without contacting the broker.
 
-        Its payload and result have the types that this app's handler declares, or are plain JSON
-        values if it has none.
+        If this app has a handler for the job, the payload and result are decoded to the types that
+        the handler declares. Otherwise they are plain JSON values.
 
         Args:
             job_id: The job ID.
@@ -329,7 +330,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         )
 
     def add_middleware(self, middleware: Middleware) -> None:
-        """Wrap this app's enqueue calls and attempts. The middleware that is added first is the outermost.
+        """Wrap this app's enqueue calls and attempts. The first middleware added is outermost.
 
         Args:
             middleware: An instance of a `Middleware` subclass.
@@ -357,11 +358,13 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         self.middleware.append(middleware)
 
     def on_startup(self, hook: S) -> S:
-        """Register a function that each worker process calls before it accepts jobs, or a lifespan.
+        """Register a hook that each worker process runs before it accepts jobs.
 
-        Hooks run in registration order. If one raises an exception, the worker does not start. A
-        lifespan is a generator function that yields once, or a context manager. It is left after
-        the shutdown hooks have run, or as soon as a later startup hook fails.
+        Hooks run in registration order. If one raises an exception, the worker does not start.
+
+        A hook can also be a lifespan, which is a context manager or a generator function that
+        yields once. Its clean-up code runs after the shutdown hooks, or as soon as a later startup
+        hook fails.
 
         Args:
             hook: A function without arguments, or a lifespan, which can take this app as its

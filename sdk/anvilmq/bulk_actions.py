@@ -110,8 +110,9 @@ class BulkActions:
 
         Args:
             failed_in: Send back only the jobs that failed in this queue.
-            skip_compensated: Keep the dead letters of the jobs that `retry_jobs` skips with this
-                option. The result lists those failed jobs in `compensated`.
+            skip_compensated: Skip the jobs whose durable handlers ran steps after the failure,
+                which may have undone earlier steps. Their dead letters are kept, and the result
+                lists the failed jobs in `compensated`.
             **options: See `FilterOptions`.
         """
         request = RedriveJobsRequest(

@@ -104,8 +104,9 @@ class Job(DurableCalls):
     def attempt(self) -> int:
         """The attempt number, starting at 1. Expired leases and releases do not increase it.
 
-        Inside a step, it also counts the step's failed tries. In a strict handler, the whole run
-        counts them.
+        A durable handler can retry a step without using an attempt. Inside a step, this is
+        therefore the step's try number, if that is higher. With `strict=True`, the try number also
+        applies outside the step, for the whole run that retries the step.
         """
         step, number = IN_STEP.get(), self._attempt.delivery.attempt
         if step is not None and step.attempt is self._attempt:
@@ -122,11 +123,12 @@ class Job(DurableCalls):
     def is_last(self) -> bool:
         """Whether this is the last attempt or, inside a step, the step's last try.
 
-        It is also true while the handler is handling the final failure of a step or call, which
-        would end the job.
+        It is also true in an `except` block for a step or call that has failed for the last time,
+        because the job ends if the handler re-raises that error.
         """
         step = IN_STEP.get()
-        # A step has its own tries only if it belongs to this attempt and its failures are saved.
+        # Use the step's own count of tries, unless the step belongs to another attempt or its
+        # failures are not being saved.
         if step is not None and step.attempt is self._attempt and self._run.saves_outcomes:
             return bool(step.number >= step.max_tries)
         # The attempt has a `run` once the handler has used a durable feature, such as a step.

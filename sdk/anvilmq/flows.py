@@ -237,9 +237,9 @@ class FlowHandle(Generic[R]):
         Args:
             reset_attempts: Restore each job's full number of attempts instead of granting one more.
             done: A failed step or item to record as completed without running it, such as "load" or
-                "each.2", or a list of them. If they are all done already, nothing is retried.
-            result: The result of a single step. If it is omitted, a step that refers to the result
-                fails.
+                "each.2", or a list of them. If every one is already completed, nothing is retried.
+            result: The result to record for the step in `done`, which must name only one. If it is
+                omitted, any later step that refers to that result fails.
 
         Returns:
             The number of jobs retried.

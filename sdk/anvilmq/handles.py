@@ -188,8 +188,8 @@ class Handle(Generic[R]):
                 enables.
 
         Returns:
-            The job's state after the call. A job stays unfinished until its worker has stopped it,
-            or has compensated.
+            The job's state after the call, which may not be "cancelled" yet. A job stays unfinished
+            until its worker has stopped the handler, and any compensation has run.
 
         Raises:
             JobNotFound: The job does not exist.
@@ -335,10 +335,11 @@ class Handle(Generic[R]):
         request = job_service_pb2.RetryJobRequest(
             job_id=self.id, reset_attempts=reset_attempts, restart=restart
         )
-        # Send this only once. A repeat would be rejected if the first request had restarted the
-        # job.
+        # Do not resend this request after a connection error. If the first one arrived, the job is
+        # no longer finished, so the broker would reject the second.
         response = await Admin(client.transport()).retry_job(request)
-        # These steps ran after the failure, and the retry does not undo them.
+        # Warn about steps that ran after the failure, such as a refund. They may have undone
+        # earlier steps, which the retry does not repeat.
         if response.later_steps:
             _log.warning(
                 "retry_after_later_steps: job %s: %s",

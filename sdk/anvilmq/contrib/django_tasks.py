@@ -203,7 +203,11 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         )
 
     def _resolve(self, queue: str, name: str) -> JobDef[Any, Any] | None:
-        """Supply a handler for a task that has not been imported yet. The handler imports it on its own thread."""
+        """Return a job definition for a task that is not imported yet, or None to decline.
+
+        The definition is a renamed copy of the catch-all one, which is registered as `ANY_NAME`.
+        Its handler imports the task when the job runs.
+        """
         if self.queues and queue not in self.queues:
             return None
         if name != ANY_NAME and not _is_in_installed_app(name):

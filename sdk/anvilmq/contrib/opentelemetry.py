@@ -112,7 +112,7 @@ class OpenTelemetryMiddleware(Middleware):
         return trace.use_span(trace.NonRecordingSpan(trace.SpanContext(1, 1, is_remote=False)))
 
     def flush(self) -> None:
-        # Only the SDK's provider buffers spans. The API's default provider has no such method.
+        # OpenTelemetry's default provider buffers no spans, and has no `force_flush` method.
         provider = self._provider or trace.get_tracer_provider()
         if force_flush := getattr(provider, "force_flush", None):
             force_flush()

@@ -151,8 +151,8 @@ def _is_used(document: Mapping[str, Any]) -> bool:
         return True
     if group == resources.GROUP:
         return bool(kind != resources.BROKER)
-    # A group with a dot belongs to another project that has a kind of the same name. Without one,
-    # the apiVersion is probably a mistake, so the document is kept for `_check_header` to reject.
+    # The API group is not AnvilMQ's. If it has a dot, it is another project's group, so skip the
+    # document. Otherwise the apiVersion is probably a typo, which `_check_header` will report.
     return kind in _OWN_KINDS and "." not in group
 
 

@@ -24,8 +24,8 @@ class Broker:
         self.client = Client(
             settings.Settings(address="local:1"), InlineIo(SystemClock()), lambda: transport
         )
-        # Keep this client when the user's code closes its app, which could otherwise reconnect to a
-        # real broker.
+        # Keep this client even if the user's code closes its app. Otherwise the app's next call
+        # would connect to a real broker.
         self.client.outlives_app = True
 
     def connect(self, app: Anvil) -> None:

@@ -86,8 +86,8 @@ class PodOutput:
 
     def terminated(self, container: str, exit_code: int, message: bytes, reason: str = "") -> None:
         """Record the end of a container. Its message is cut as the kubelet cuts it."""
-        # The kubelet reads the end of the file, and then truncates that to the container's share of
-        # the pod's limit.
+        # Truncate twice, as the kubelet does. It reads only the end of the message file, and then
+        # keeps as much as fits in this container's share of the pod's limit for messages.
         message = message[-MAX_MESSAGE_BYTES:]
         message = message[: pod_status.message_limit(self.pod)]
         if not reason:
@@ -113,8 +113,7 @@ class PodOutput:
         }
         pod = {**self.pod, "status": status}
         if has_failed:
-            # The last line that any container logged explains an exit that left no termination
-            # message.
+            # If the container left no termination message, the error quotes the last log line.
             raise pod_status.failure([pod]).as_error(handler, self._writer.last_line)
         container = pod_status.main_containers(pod)[0]
         source = pod["metadata"]["labels"].get(RESULT_FROM)
@@ -132,9 +131,8 @@ class PodOutput:
         if log.last_line is None:
             raise results.empty_log(pod["metadata"]["name"])
         line = log.last_line.removesuffix(b"\r")
-        # A cluster's runtime splits very long lines, so after one the last line may be only a
-        # fragment. Pass the length of the longest earlier line, so that a local run rejects the
-        # same results as a cluster.
+        # A cluster splits very long log lines, so it rejects a last line that may be the end of a
+        # split one. Pass `longest_earlier`, so that a local run applies the same check.
         return results.from_last_line(self.notes, pod, line, log.longest_earlier, result_from)
 
     def simulate_success(self, result: object) -> None:

@@ -116,8 +116,9 @@ class _StubbedRegistry(Registry):
     def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
         """Return the definition that runs the jobs with this queue and name, which is normally the app's own.
 
-        For a step of the manifests, the definition runs a stub instead if one matches the step, or
-        if the app has no handler. Such a job fails if no stub matches it by the time it runs.
+        For a step of the manifests, return a definition that runs a stub instead if the step has a
+        stub, or if the app has no handler for it. That definition looks up the stub when the job
+        runs, and fails the job if there is none.
         """
         own = self._app.registry.find(queue, name)
         steps = [step for step in self._steps if step.target == (queue, name)]

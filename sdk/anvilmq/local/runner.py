@@ -173,8 +173,8 @@ class Runner:
     def _report_fatal(self, error: Exception) -> HandlerFailed:
         """Tell the listener of a mistake in the stubs or the manifests, and return the error for the caller to raise.
 
-        That error is a HandlerRemoved, because this kind of failure ends the run even if the step
-        is optional.
+        Such a mistake must fail the whole run. The returned error is therefore a HandlerRemoved,
+        which fails a flow even if the step is optional.
         """
         self._listener.cannot_run(error)
         return HandlerRemoved(str(error), permanent=True)
@@ -277,7 +277,7 @@ class Runner:
             return output.result(defined.handler)
         except HandlerFailed as error:
             if deadline.can_prevent_retry(error):
-                # This is the same error if a retry still fits, and otherwise a permanent one.
+                # `final_error` makes the error permanent if no retry can start before the deadline.
                 raise deadline.final_error(error, stored.policy.backoff) from None
             raise
 
@@ -389,7 +389,7 @@ def _render(
         nodes=attempt.nodes,
         notes=notes,
         timeout_s=timeout_s,
-        store_labels={},  # Only a cluster's clean-up needs the label that identifies the broker's data.
+        store_labels={},  # Only a cluster needs these, to recognize Jobs from before a restore.
     )
     job_name = rendered["metadata"]["name"]
     template = rendered["spec"]["template"]

@@ -1,4 +1,8 @@
-"""Measures and purges a queue. A task that a rate limit has postponed is a delayed job, but Celery sees it as waiting."""
+"""Measures and purges a queue.
+
+A task is postponed when a worker returns it to the broker because of its rate limit. The broker
+stores it as a delayed job, but Celery expects it to count as waiting.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ def purge(anvil: Anvil, queue: str) -> int:
     """Delete the waiting and postponed tasks, and return their number.
 
     Retries and tasks with an `eta` are deleted too, but only if the queue has no workers. This
-    matches Celery on Redis, where a purge misses them once a worker has fetched them.
+    matches Celery on Redis, where workers hold such tasks in memory, out of a purge's reach.
     """
     info = _find(anvil, queue)
     if info is None:

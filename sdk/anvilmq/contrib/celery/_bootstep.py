@@ -54,7 +54,8 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
 
     Attributes:
         options: The arguments for the SDK's worker.
-        is_hosted: Whether the program runs that worker itself.
+        is_hosted: Whether the calling program creates and runs the SDK's worker, instead of this
+            bootstep.
     """
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
@@ -143,7 +144,7 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             self._start_feeding(c)
 
     def _start_feeding(self, c: Any) -> None:
-        """Start the background threads and, unless the program runs it, the SDK's worker."""
+        """Start the background threads, and also the SDK's worker unless `is_hosted` is set."""
         is_prefork = isinstance(c.pool, prefork.TaskPool)
         if not is_prefork:
             # Tasks run in this process and can hold the GIL, so another process renews the leases.
@@ -156,7 +157,7 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         queues = [queue.name for queue in c.task_consumer.queues]
         self.refresh()
         if self.is_hosted:
-            # The ID of a hosted worker is not known here.
+            # The calling program creates the worker, so its ID is unknown here. Use its name.
             self._start_threads(queues, worker_id=c.hostname)
             return
         app = Anvil()
@@ -169,8 +170,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
     def _start_threads(self, queues: list[str], worker_id: str) -> None:
         """Store the app's schedulers, and start two threads.
 
-        One keeps the schedulers stored. The other watches for jobs that the broker has cancelled or
-        failed, so that Celery can record their outcome.
+        The first thread stores the schedulers later if the broker is down now, and takes over the
+        schedulers of workers that have gone. The second watches for jobs that the broker has
+        cancelled or failed, so that Celery can record their outcome.
         """
         scheduler_names = self._declare(queues, worker_id)
         scheduler_args = [queues, worker_id, scheduler_names]
@@ -182,7 +184,7 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         """Start the SDK's worker on the I/O thread, and arrange for Celery to stop when it does."""
         self._anvil.client.io.run(worker.start).result()
         assert worker.runtime is not None
-        # At shutdown, wait for a broker that is down, so that the last outcomes are reported.
+        # If the broker is down at shutdown, wait for it to return, to report the last outcomes.
         worker.runtime.dispatcher.awaits_broker = True
         worker.runtime.dispatcher.finished.add_done_callback(self._on_finished)
         self._worker = worker

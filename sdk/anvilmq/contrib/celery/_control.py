@@ -1,7 +1,7 @@
 """Sends `app.control` and `inspect` commands, and performs the parts that need the broker's records.
 
-The caller stores revocations and lists delayed tasks. It also replies for workers that a broadcast
-cannot reach.
+The process that sends a command does some of the workers' work itself. It stores revocations, lists
+delayed tasks, and builds replies on behalf of the workers that a broadcast cannot reach.
 """
 
 from __future__ import annotations
@@ -78,8 +78,9 @@ def run(
     """Broadcast a command to the workers, and perform the parts that need the broker's records.
 
     Returns:
-        The cursor from which to read the workers' replies, which is 0 if nothing was broadcast, and
-        the replies that were built here for the workers that the broadcast did not reach.
+        A pair. The first item is the cursor from which to read the workers' replies, or 0 if
+        nothing was broadcast. The second lists the replies that this function built on behalf of
+        the workers that the broadcast did not reach.
     """
     method = command["method"]
     arguments = command["arguments"]
@@ -108,12 +109,13 @@ def _broadcast(
 ) -> BroadcastResponse:
     """Add the scopes that a command needs to its request, and broadcast it to the workers.
 
-    Returns an empty response if nothing was broadcast. If the broker refuses, that is an error
-    only for a command that the caller cannot perform without the workers.
+    Returns an empty response if nothing was broadcast. If the broker refuses the broadcast, the
+    error is ignored for the commands in `_WITH_FALLBACK`, which `run` can perform without workers.
     """
     request.scopes.extend(scopes_for(method))
     if request.scopes == ["read"] and celery.control.mailbox.serializer not in (None, "json"):
-        # Workers accept only JSON from a read-only token, because unpickling can run code.
+        # This command is not JSON, so require more than the read scope. Workers accept only JSON
+        # from a read-only token, because unpickling can run code.
         request.scopes[:] = _FULL_CONTROL
     # Delayed tasks wait in the broker, so workers have nothing to report for "scheduled".
     if method == "scheduled" or not celery.conf.worker_enable_remote_control:

@@ -63,8 +63,8 @@ class Deliveries:
 
     Attributes:
         callbacks: The consumer's callback for each of its queues.
-        parked: The deliveries that wait for a rate limit or a batch. They must not keep other tasks
-            from the pool.
+        parked: The deliveries that Celery is holding back for a rate limit or a batch. The worker
+            gets extra slots for them, so that they do not block other tasks.
     """
 
     def __init__(self, consumer: Any, on_change: Callable[[], None]) -> None:
@@ -98,11 +98,13 @@ class Deliveries:
         if error := _requests.refuse(self.consumer, delivery.payload, message):
             return error  # The task is unknown or cannot be decoded.
         if was_started and not self.consumer.app.tasks[name].acks_late:
-            # Without `acks_late`, a task must not run twice, so it ends as lost with its worker.
+            # Without `acks_late`, a task must not run twice. Fail it with WorkerLostError, unless
+            # it has already stored its outcome.
             return _requests.lose(self.consumer, delivery.payload)
         is_revoked = delivery.payload["id"] in worker_state.revoked
         if not is_revoked and (wait_s := self._rate_delay_s(name)):
-            # After many postponements, stop counting them toward the job's `max_starts`.
+            # Each Release counts toward the job's `max_starts`. After many starts, use an
+            # UncountedRelease, so that waiting for the rate limit cannot fail the job.
             release = UncountedRelease if delivery.job.starts > _COUNTED_STARTS else Release
             return release("the task has reached its rate limit", delay=_messages.delay(wait_s))
         callback(message)
@@ -113,11 +115,11 @@ class Deliveries:
         return None
 
     def _rate_delay_s(self, name: str) -> float:
-        """Return how long to postpone a task that would wait for its rate limit.
+        """Return how many seconds to postpone a rate-limited task, or 0 if it can run soon.
 
-        The delay is short, because the limit and the number of workers can change. Postponed jobs
-        get successive times, so that a large backlog does not keep the worker busy with returning
-        it.
+        The delay is kept short, because the limit and the number of workers can change. Each job is
+        also due a little later than the previous one. Otherwise a large backlog would come back all
+        at once, and the worker would spend its time postponing the same jobs again.
         """
         if self.consumer.disable_rate_limits or not (bucket := self.consumer.task_buckets[name]):
             return 0
@@ -184,10 +186,11 @@ class Deliveries:
             self._execute(delivery.request)
 
     def flush(self) -> None:
-        """Replace the prefork pool's `flush`, which Celery calls when its consumer stops.
+        """Requeue the tasks not yet sent to a pool process, and finish any partly sent ones.
 
-        The original forgets each task whose acceptance it has not yet read, although a process may
-        be running it.
+        This replaces the prefork pool's `flush`, which Celery calls when its consumer stops.
+        Celery's version drops every task that a process has not yet confirmed, even though the
+        process may already be running it.
         """
         self.take_back(keep=_internals.discard_unsent(self.consumer.pool))
         _internals.finish_sending(self.consumer.pool)

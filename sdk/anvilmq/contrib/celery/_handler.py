@@ -1,8 +1,8 @@
 """The job handler, which waits while Celery runs a task and then settles the job with the task's outcome.
 
 Celery acknowledges a task just before it runs, so that a crash does not repeat it. The equivalent
-here is the payload's `started` flag, which is stored before the task enters the pool. A job that
-arrives with the flag set was cut short.
+here is the payload's `started` flag, which is stored before the task enters the pool. If a job
+arrives with the flag set, an earlier run of its task was interrupted.
 """
 
 from __future__ import annotations
@@ -159,7 +159,11 @@ class Handler:
             self.inbox.post(lambda: self._deliveries.begin(delivery))
 
     async def _wait_for_process(self, delivery: Delivery) -> None:
-        """Wait in line while the pool is full or its processes are starting. A crash would fail a task marked now."""
+        """Wait until the pool has a free process for this delivery, in order of arrival.
+
+        The caller then marks the task as started. If it did so before this wait, a crash during the
+        wait would fail a task that had never run.
+        """
         self._line.append(delivery)
         try:
             while not delivery.has_ended:

@@ -1,9 +1,12 @@
-"""Restores a worker's own entries when the worker that stored their schedulers has gone.
+"""Lets a worker take over the schedulers that were stored by workers that have gone.
 
-A worker never restores over one that is still connected. Otherwise two versions would keep
-replacing each other's timing, and a tick would be lost whenever the other version was stored at its
-time. A scheduler that beat has stored or deleted is left alone too, because beat may run before the
-old workers of a deployment have stopped.
+The worker overwrites each such scheduler with its own version of the `beat_schedule` entry. Two
+kinds of scheduler are left alone:
+
+- One whose worker is still connected. Otherwise two versions of the app would keep overwriting each
+  other's timing, and would miss ticks.
+- One that beat has stored or deleted. During a deployment, the new beat may run while old workers
+  are still up, and they must not undo its changes.
 """
 
 from __future__ import annotations
@@ -25,10 +28,10 @@ _CHECK_S: Final = 20.0
 def watch(
     anvil: Anvil, celery: Any, queues: Collection[str], worker: str, stopped: threading.Event
 ) -> None:
-    """Periodically restore this worker's entries over orphaned schedulers, until `stopped` is set.
+    """Periodically overwrite orphaned schedulers with this worker's entries, until `stopped`.
 
-    A scheduler is an orphan if the worker that stored it is not connected. It is restored only if
-    two successive checks find that, because the worker may just be reconnecting.
+    A scheduler is an orphan if the worker that stored it is not connected. That worker may just be
+    reconnecting, so a scheduler is overwritten only if it is an orphan in two successive checks.
     """
     previous_orphans: set[tuple[str, object]] = set()
     last_error_type = ""

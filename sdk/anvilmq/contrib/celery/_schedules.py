@@ -1,15 +1,14 @@
-"""Turns `beat_schedule` into schedulers, and makes the call that `celery beat` would make for each of their jobs.
+"""Turns `beat_schedule` entries into schedulers, and calls an entry's task at each tick.
 
-No process is known to have the whole schedule. Often only beat loads it, and workers differ during
-a deployment. So:
+Beat and the workers can have different schedules. Often only beat loads the schedule, and old and
+new workers overlap during a deployment. These rules allow for that:
 
-- Beat stores each entry's call with its scheduler, which any worker can then run. Only beat deletes
-  schedulers.
-- A worker stores just the entry's name, so an entry that is removed from the workers' code stops
-  running.
-- A worker prefers its own entry of that name, as version 0.4 does.
-- A worker also stores its ID, so that another worker can restore its own entry when that worker has
-  gone.
+- Beat stores each entry's call (its task, arguments and options) in the scheduler, so that any
+  worker can run it. Only beat deletes schedulers.
+- A worker stores the entry's name without the call, so an entry stops running once it is removed
+  from the workers' code.
+- A worker that has the entry in its own settings uses that version instead of the stored call.
+- A worker also stores its ID, so that another worker can take over the scheduler when it has gone.
 """
 
 from __future__ import annotations
@@ -133,7 +132,8 @@ def stored_by_workers(anvil: Anvil, celery: Any) -> dict[str, tuple[str, object]
 def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str], list[str]]:
     """Store beat's entries as schedulers, and retire the app's other schedulers.
 
-    `may_delete` is false for a beat that is embedded in a worker, whose schedule may be outdated.
+    `may_delete` allows other schedulers to be deleted. It is false when beat is embedded in a
+    worker, because that worker may have an outdated schedule.
 
     Returns:
         The names of the entries that were stored, and of those that beat must keep running itself.
@@ -146,8 +146,8 @@ def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str]
         if encoded_call:
             payload: dict[str, Any] = {CALL: encoded_call}
             if not may_delete:
-                # An embedded beat stops with its worker, so let other workers restore their own
-                # versions of the entry.
+                # This beat is embedded in a worker and stops with it. Mark the scheduler as stored
+                # by a worker, which allows other workers to overwrite it with their own version.
                 payload[_IN_WORKERS] = True
             _store(anvil, celery, name, entry, payload)
             stored.append(entry.name)
@@ -169,14 +169,17 @@ def _retire_others(
 ) -> None:
     """Retire the app's schedulers whose entries beat no longer has, or must run itself.
 
-    Retiring deletes a scheduler if it is obsolete, and otherwise removes its stored call. `entries`
-    has beat's entries by scheduler name, and `kept_in_beat` names those that beat runs itself.
+    An obsolete scheduler is deleted. Any other only loses its stored call, so that just the workers
+    that still have the entry can run it.
+
+    `entries` has beat's entries by scheduler name. `kept_in_beat` names those that beat runs.
     """
     for scheduler in anvil.schedules_sync(prefix=_prefix(celery)):
         if scheduler.owner is not None:
             continue  # A Kubernetes resource manages it.
         if scheduler.name not in entries:
-            # If beat has no schedule at all, the workers may still have this entry.
+            # Do not delete it if beat's schedule is empty, because the schedule may be defined only
+            # in the workers' settings.
             is_obsolete = may_delete and bool(celery.conf.beat_schedule)
             _retire(anvil, scheduler.name, is_obsolete)
         elif entries[scheduler.name].name in kept_in_beat:
@@ -341,12 +344,12 @@ def _count_from_due_time(amqp: Any) -> None:
 
 
 async def must_wait_for_later_ticks(anvil: Anvil, celery: Any, job: Job, payload: Any) -> bool:
-    """Return whether a scheduled task must be requeued behind the jobs of its later ticks.
+    """Return whether a scheduled task must go to the back of the queue instead of running now.
 
-    A tick is a scheduled fire time, and its job calls the task's `apply_async`. The result is true
-    if a later tick has already fired and the task overrides `apply_async`. Such an override may
-    refuse a call while an earlier one is queued, as celery-once does. With beat, the later calls
-    would have found this one still queued, so they must here too.
+    The job of each tick calls the task's `apply_async`, and normally runs the task at once. Some
+    tasks, such as those of celery-once, override `apply_async` to drop a call while an earlier one
+    is still queued. If later ticks have already fired, such a task is queued behind their jobs.
+    Their calls are then dropped as duplicates, as they would be with `celery beat`.
     """
     task_classes = type(celery.tasks.get(job.name)).__mro__
     is_tick = job.scheduler and isinstance(payload, dict) and ENTRY in payload

@@ -269,8 +269,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.inbox.run_one(timeout)
 
     def establish_connection(self) -> Any:
-        # Health checks call `ensure_connection`. A worker that has started, and its tasks, instead
-        # wait out an outage.
+        # Contact the broker, so that a health check or a starting worker notices an outage. Skip
+        # this in a running worker and its tasks, which should wait for the broker instead of
+        # failing. `SERVED` lists the worker's queues, so it is empty in any other process.
         if IS_FIRST_CONNECTION.get() or not _broadcasts.SERVED:
             timeout_s = self.client.connect_timeout or 5
             request = GetServerInfoRequest()

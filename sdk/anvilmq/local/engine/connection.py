@@ -100,10 +100,11 @@ def _root_cause(error: BaseException) -> object:
 def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
     """Run a function in a new daemon thread, and return the future of its result.
 
-    A pool could run out of threads, because each running container occupies one.
+    A thread pool is not used, because each running container occupies a thread and could fill it.
     """
     future: futures.Future[T] = futures.Future()
-    future.set_running_or_notify_cancel()  # This makes the future impossible to cancel, as the thread is.
+    # A thread cannot be cancelled, so mark the future as running, which prevents its cancellation.
+    future.set_running_or_notify_cancel()
 
     def run() -> None:
         try:

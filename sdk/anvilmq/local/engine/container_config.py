@@ -92,11 +92,11 @@ def build(
 
 
 def needs_writable_root(config: Fields) -> bool:
-    """Return whether this container can create files in / only if / has its owner's write bit.
+    """Return whether the directory / must be writable by its owner for this container to use it.
 
-    The root user normally bypasses file permissions, but dropping capabilities can remove that
-    power. The bit is of no use to other users, or on a read-only file system. An empty user means
-    root.
+    Podman gives / the mode 0555. Root normally bypasses file permissions, but may lose that power
+    if the container drops capabilities. The result is false for other users and for a read-only
+    file system, because they could not write to / anyway. An empty user means root.
     """
     host = config["HostConfig"]
     is_root = config["User"].partition(":")[0] in ("", "0", "root")

@@ -82,12 +82,12 @@ class Container:
             return {"ExitCode": START_ERROR_CODE}
         assert self._copying_output is not None
         api = self._engine.api
-        # An exit normally ends the output, which `_poll_state` waits for, up to a short interval.
-        # That is preferred to `api.wait`, which on Podman notices an exit much later.
+        # Detect the exit by the end of the output, because Podman's `api.wait` is much slower to
+        # notice it. `_poll_state` returns as soon as the output ends.
         state = await self._poll_state()
         while state.get("Running"):
             if self._copying_output.done():
-                # The output has ended before the container, so it can no longer signal the exit.
+                # The output has ended but the container still runs, so fall back to `api.wait`.
                 await self._engine.call_long_running(lambda: api.wait(self.id))
             state = await self._poll_state()
         await asyncio.wait([self._copying_output], timeout=_LOG_DRAIN_S)

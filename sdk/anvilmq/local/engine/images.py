@@ -24,7 +24,7 @@ class Image(NamedTuple):
 
 
 class Images:
-    """Looks up or pulls each image once for each command.
+    """Looks up or pulls each image once, and caches it until the CLI command ends.
 
     Args:
         substitutes: The image to use in place of another. A key without a tag matches every tag.

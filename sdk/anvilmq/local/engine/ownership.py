@@ -70,8 +70,8 @@ async def _remove_leftovers(engine: Engine, directory: Path) -> None:
             if file.read() != engine.identity:
                 continue  # The file is for another engine, or its command has only just created it.
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # The lock is free, so the owner has ended. If it ended normally since the file was
-            # opened, it deleted the file, and the volumes that it chose to keep must stay.
+            # The lock is free, so the owner has ended. If the file is gone, the owner has just
+            # exited normally and cleaned up. Its remaining volumes were kept on purpose.
             if path.exists():
                 await _remove_objects(engine, owner_id=path.stem, kept_volumes=())
                 path.unlink()

@@ -245,11 +245,13 @@ class _Pod:
         return pod_volumes
 
     def _record_workspace(self, workspace: Workspace, volume: Volume) -> None:
-        """Save the workspace's volume in the job's progress, so that a retry can tell whether its files still exist."""
+        """Save the name of the workspace's volume in the job's progress.
+
+        If the volume is missing later, this record shows that the step's files were lost.
+        """
         notes = self._output.notes
         notes.progress.workspace = volume.name
-        # The scope is the run that owns the workspace. Record it only if it is a nested run, and
-        # not the whole flow.
+        # The scope is the run that owns the workspace. It is left unset if that is the whole flow.
         if workspace.scope_id != workspace.flow_id:
             notes.progress.scope = workspace.scope_id
         notes.save()

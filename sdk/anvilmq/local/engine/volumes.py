@@ -135,8 +135,8 @@ class PodVolumes:
                     "run cannot; use the same fsGroup in every step"
                 )
             if self._fs_group not in workspace.groups:
-                # The upload creates the top directory, or resets its group and mode. A pod without
-                # an fsGroup must not reset an existing one.
+                # The upload creates the top directory, or overwrites its group and mode. Skip it if
+                # this pod has no fsGroup and the directory exists, to keep an earlier pod's group.
                 if self._fs_group is not None or await self._file_type(source, api_path) is None:
                     await self._files.upload(WORKSPACE_MOUNT, {WORKSPACE_FILES: top})
                 workspace.groups.add(self._fs_group)

@@ -121,7 +121,8 @@ class Workspaces:
                 try:
                     await remove_volume(self._engine, name)
                 except docker.errors.APIError:
-                    continue  # A container that is being removed still uses it, so a later call removes it.
+                    # A container that is being removed still uses the volume. Try again later.
+                    continue
                 self._volumes.pop(name, None)
         return remaining
 
