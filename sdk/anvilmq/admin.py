@@ -505,8 +505,8 @@ class Admin:
         Raises:
             FlowTooDeep: The tree has too many levels.
             FlowTooLarge: The tree has too many jobs.
-            IdempotencyKeyReused: The key is in use. For an identical request, the metadata contains
-                `same_request`.
+            IdempotencyKeyReused: The key is in use. If an identical request created the flow, as
+                after a retry, `same_request` is "true" in the error's metadata.
         """
         return await self._call(flow.AddFlowResponse, request, timeout_s, BULK_S)
 

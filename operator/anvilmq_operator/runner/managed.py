@@ -42,8 +42,8 @@ class ManagedRunner:
             )
             handlers = self._cluster.handlers
             with_pods = {queue for (queue, _), handler in handlers.items() if "pod" in handler}
-            # A queue is detached if its jobs run in pods. If this process crashes, the broker then
-            # knows that those jobs were not the cause.
+            # Marking a queue as detached tells the broker that its jobs run in pods, outside this
+            # process. If this process crashes, the broker then does not treat them as suspects.
             is_detached_by_queue = {queue: queue in with_pods for queue, _ in handlers}
             await self._worker.serve(is_detached_by_queue)
             await self._cluster.wait_for(self._pods.watches.pool_changed, RECHECK_S)
@@ -88,8 +88,8 @@ class ManagedRunner:
             )
             notes.clear_blocked()
             return model.parse(handler, Handler)
-        # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must
-        # never run.
+        # After a handler is removed, the operator may list a dummy handler, a placeholder, so that
+        # the runner keeps serving the queue. A placeholder must never run.
         if key not in self._cluster.handlers or PLACEHOLDER in job.name:
             raise Release(f"handler {job.name} has been removed", delay="10s")
         return model.parse(self._cluster.handlers[key], Handler)

@@ -136,8 +136,8 @@ class PodAttempt:
             )
         if self._lineage:
             return self._lineage[-1].root.job
-        # This also proves that the token can read jobs, without which no pod would ever be cleaned
-        # up.
+        # This read also fails the attempt early if the token lacks the read scope. The runner needs
+        # that scope to find out which pods to clean up.
         return await waiter.request(lambda: self._cleaner.fetch(job.id))
 
     async def _end(self, error: HandlerFailed | None) -> None:
@@ -188,8 +188,8 @@ class PodAttempt:
     def _apply_deadline(self, limit: TimeLimit) -> None:
         """Make `limit` interrupt the attempt shortly after its deadline. Do nothing if no deadline is running yet."""
         if self._deadline.at_s is not None:
-            # The margin lets a runner that was down collect the result of a pod that finished in
-            # time.
+            # The pod may have finished in time while the runner was down. The margin leaves time to
+            # collect its result, even if the deadline has already passed.
             limit.expire_in(max(self._deadline.at_s - self._now_s(), 0) + _DEADLINE_MARGIN_S)
 
     async def _run_jobs(self, stored: types_pb2.Job, payload: bytes, limit: TimeLimit) -> object:
@@ -245,8 +245,8 @@ class PodAttempt:
     async def _delete_disrupted(self, attempt: render.AttemptId, successor: str) -> None:
         """Delete the attempt's earlier Jobs, whose pods were disrupted, and keep only the Job named `successor`.
 
-        They are no longer needed to count the disruptions, because the successor has that number in
-        a label.
+        Deleting them does not lose the count of disruptions, because `successor` records the count
+        in a label.
         """
         for metadata in await self._jobs_of(attempt):
             if metadata["name"] != successor:
@@ -298,8 +298,8 @@ class PodAttempt:
             except NotReady as error:
                 self._notes.report_blocked("WorkspaceNotReady", str(error))
             except KubeError as error:
-                # A request whose response was lost, or a previous runner's, has already created the
-                # Job.
+                # The Job was created by a previous runner, or by an earlier request whose response
+                # was lost.
                 if error.reason == "AlreadyExists":
                     return None
                 if error.is_invalid and not error.is_denied:
@@ -338,8 +338,8 @@ class PodAttempt:
         """Watch a Job until it has an outcome, and return its pod's result.
 
         Meanwhile, report why the pod is slow to start or to finish. Raises HandlerFailed if the
-        attempt fails, and _Disrupted if the pod must be replaced. If several apply, an undisrupted
-        pod's success comes first, then a pod's own failure, and then a disruption.
+        attempt fails, and _Disrupted if the pod must be replaced. The order of precedence is the
+        success of an undisrupted pod, then a pod's own failure, then a disruption.
         """
         disruption = ""  # Describes the first disruption, once there has been one.
         disrupted_pods = set[str]()
@@ -352,8 +352,8 @@ class PodAttempt:
             if not disruption and not replaces_own_pods:
                 disruption = attempts.disruption(live, job_pods)
                 if disruption and attempts.finished_condition(live) is None:
-                    # The Job has not finished, so it could start another pod, for example when it
-                    # is resumed after a suspension. Prevent that, because a new Job replaces it.
+                    # A new Job will replace this one, so keep this one from starting another pod.
+                    # It could otherwise do so when it is resumed after a suspension, for example.
                     await self._stopping.halt(name, {render.DISRUPTION: disruption})
             disrupted_pods.update(pod["metadata"]["name"] for pod in job_pods if _is_disrupted(pod))
             # Kubernetes may already have replaced a disrupted pod, and then the new pod's success
@@ -380,8 +380,8 @@ class PodAttempt:
         """Raise HandlerFailed if the Job was deleted, ran out of time, or records that a runner failed the attempt.
 
         Otherwise, label the Job with the ID of the broker's database, keep copying its log, and
-        return it. If its newest pod has failed, the returned Job has an annotation that says so,
-        even before that is saved.
+        return it. A pod's failure is saved in the background as an annotation on the Job. The
+        returned Job includes that annotation even if the save is still pending.
         """
         if live is not None:
             is_job_finished = attempts.finished_condition(live) is not None
@@ -391,14 +391,14 @@ class PodAttempt:
             if recorded_error is not None:
                 raise recorded_error
         if live is None or pods.is_deleting(live):
-            # As with a CronJob, deleting the Job of a JobScheduler or FlowTemplate stops it without
-            # a retry.
+            # If a JobScheduler or FlowTemplate owns the Job, deleting the Job means "stop", as it
+            # does for a CronJob. The failure is then permanent, so that no retry follows.
             is_final = self._handler.owner is not None
             raise HandlerFailed(f"Job {name} was deleted before it finished", permanent=is_final)
         has_store_labels = self._store_labels.items() <= live["metadata"]["labels"].items()
         if not has_store_labels:
-            # The Job predates an upgrade or a restore. With the ID of another database, it might be
-            # left running by the clean-up after its attempt ends.
+            # The Job predates an upgrade or a restore, so its database ID is missing or outdated.
+            # Update it, because the clean-up avoids stopping the Jobs of another database.
             await self._waiter.unless_refused(lambda: self._cluster.patch_job(name, self._store_labels))
         self._copy_log(name, job_pods)
         if job_pods and not attempts.recorded_failure(live):
@@ -488,8 +488,8 @@ class PodAttempt:
     async def _succeed(self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]) -> object:
         """Record the Job's success, and return the result of the pod among `candidates` that has succeeded.
 
-        `candidates` is `job_pods`, or only the undisrupted ones, because a pod that is stopped can
-        also exit with 0.
+        `candidates` is the subset of `job_pods` that may supply the result. The caller can leave
+        out disrupted pods, which may exit with 0 without having finished their work.
         """
         self._notes.clear_blocked()
         self.succeeded_job = live["metadata"]["name"]
@@ -513,9 +513,10 @@ class PodAttempt:
         return failure.as_error(self._handler, self._log.writer.last_line if self._log else "")
 
     def _log_max_wait_s(self) -> float:
-        """Return how long to wait for an unavailable log, from which a successful pod's result is read.
+        """Return how long to wait for the log API when reading a pod's result from its log.
 
-        The wait ends before the handler's deadline or the attempt's timeout would fail the attempt.
+        The wait ends before the handler's deadline and the attempt's timeout, so that an outage
+        does not fail an attempt whose pod has succeeded.
         """
         timeout_at_s = self._job.deadline.timestamp() if self._job.deadline else None
         deadlines_s = (self._deadline.at_s, timeout_at_s)

@@ -41,8 +41,8 @@ async def read(
     A result that cannot be read is returned as a marker of an unavailable result. `max_wait_s`
     limits the wait for an outage of the log API.
     """
-    # The result comes from the template's first container. In the pod, a webhook may have put
-    # another before it.
+    # The result comes from the first container. Take its name from the Job's template, because an
+    # admission webhook may have inserted another container first in the pod.
     container = pod_status.main_containers(live["spec"]["template"])[0]
     source = live["metadata"]["labels"].get(RESULT_FROM)
     try:
@@ -57,8 +57,8 @@ async def read(
         copied_lines = log.last_lines if log else {}  # A match with the copied log saves a second read.
         name = pod["metadata"]["name"]
         line, longest_length = await _last_line(kubernetes, notes, name, container, copied_lines, max_wait_s)
-        # The container runtime splits long lines. `longest_length`, the length of the longest
-        # earlier line, shows whether `line` may be only the final piece of one.
+        # The container runtime splits a long line into pieces, so `line` may be only the end of the
+        # result. An earlier line as long as a full piece reveals that, so pass `longest_length`.
         return results.from_last_line(notes, pod, line, longest_length, source)
     except results.Unusable as error:
         return output.unavailable(job, str(error))
@@ -81,8 +81,8 @@ async def _last_line(
         try:
             scan = await _scan_tail(kubernetes, pod, query, copied)
             count, last, longest = scan
-            # A stream that was cut short looks complete, so two reads must agree. The copy to the
-            # job's log counts as one of them.
+            # A truncated response looks like a complete one, so accept the last line only if two
+            # reads agree. The earlier read that copied the log to the broker counts as one.
             matches_copy = bool(last) and last == copied.get(container)
             if not matches_copy and scan != await _scan_tail(kubernetes, pod, query, {}):
                 problem = "two reads of it differ"

@@ -91,9 +91,9 @@ class PodRunner:
             try:
                 return await self._until_handover(attempt.run(payload))
             except asyncio.CancelledError:
-                # Stop the pod before the cancellation is reported. The broker cannot see pods, so
-                # as soon as this job ends, it starts the flow's clean-up steps or lets another run
-                # take the flow's concurrency slot.
+                # Stop the pod before the cancellation is reported. After the report, the broker
+                # starts the flow's clean-up steps or the next waiting run, and these must not
+                # overlap with the pod.
                 if job.flow_id and job.cause == "cancel_requested":
                     await self._until_handover(attempt.stop())
                 raise

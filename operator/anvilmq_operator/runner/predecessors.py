@@ -70,8 +70,8 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
     if job.scheduler:
         selector = f"{attempt.SCHEDULER_HASH}={labels[attempt.SCHEDULER_HASH]}"
         if is_in_wide_loop:
-            # Leave out the job's own flow, or each item would ask the broker about every other
-            # running item.
+            # This job is one of many parallel items of a loop. Exclude its own flow, or each item
+            # would ask the broker about every other running item.
             selector += f",{attempt.FLOW_ID}!={job.flow_id}"
         predecessors.append(Predecessor(Kind.SCHEDULER, selector))
     for slot, holder in attempt.slot_labels(job.headers).items():
@@ -115,8 +115,8 @@ def _is_unsettled(job: types_pb2.Job) -> bool:
 
     A jobless node, such as a loop, never has a pod of its own.
     """
-    # A runner completes a job only after all of its pods have stopped. A finish message shows that
-    # a user marked the step as done instead.
+    # A runner completes a job only after all of its pods have stopped. A user can also mark a step
+    # as done, which sets `finish_message` and may leave its pod running.
     was_completed_by_worker = job.state == types_pb2.JOB_STATE_COMPLETED and not job.finish_message
     return job.starts > 0 and not job.jobless and not was_completed_by_worker
 
@@ -133,8 +133,8 @@ def _width(nodes: Lineage) -> int:
     for loop, item in itertools.pairwise(nodes):
         if loop.root.step.kind != STEP_KIND_FOR_EACH:
             continue
-        # The loop's size is unknown, but is at least its unfinished items, and at least this item's
-        # position plus one.
+        # The loop's number of items is unknown, so use the larger of two lower bounds: the number
+        # of unfinished items, and this item's zero-based position plus one.
         key = item.root.job.node_key
         position = int(key) if key.isdecimal() else 0
         items = max(loop.root.job.pending_children, position + 1)

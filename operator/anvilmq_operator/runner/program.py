@@ -89,8 +89,8 @@ async def running(
             )
             stack.push_async_callback(worker.stop)
             if pods is None:
-                # Each value says whether the queue's jobs run outside this process, which HTTP
-                # handlers do not.
+                # False means that the queue is not detached: its HTTP handlers run inside this
+                # process.
                 await worker.serve({queue: False for handler in config.handlers for queue in handler.queues})
             else:
                 following = pods.tasks.create_task(managed.ManagedRunner(app, worker, pods).follow())

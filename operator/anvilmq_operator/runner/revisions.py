@@ -31,8 +31,8 @@ async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, 
     no longer exists. Also raises KubeError or AnvilError.
     """
     since = cluster.now()
-    # A placeholder is a dummy handler that keeps a removed handler's queue in the pool. It must
-    # never run.
+    # After a handler is removed, the operator may list a dummy handler, a placeholder, so that the
+    # runner keeps serving the queue. A placeholder must never run.
     current = None if PLACEHOLDER in job.name else cluster.handlers.get((job.queue, job.name))
     stored = await app.client.call(GetJobResponse, GetJobRequest(job_id=job.id))
     pinned_hash = stored.pinned_spec_hashes.get(owner["name"], "")  # Empty if the run is not pinned.
@@ -69,7 +69,8 @@ async def _substitute_for_revision(
     template = await cluster.kube.find(model.FLOW_TEMPLATE, cluster.pool.namespace, name)
     if template:
         if template["metadata"]["uid"] != owner["uid"]:
-            # A restored template has a new UID, and revisions are named after the UID.
+            # The template was restored with a new UID. Revision names contain the UID, so the
+            # lookup used an outdated name. Wait for the operator to publish the new UID.
             reason = f"waiting for the operator to apply the restored FlowTemplate {name}"
             raise Release(reason, delay="10s")
         has_pinned_spec = template.get("status", {}).get("appliedHash") == pinned_hash

@@ -49,8 +49,8 @@ class SharedReads:
             call: Reads something. Callers share its result, so they must not change it.
             since: A value of `now`. The default is the present, which makes the result as fresh as
                 a call of one's own.
-            interval_s: The shortest time between the starts of two calls. Waiting lets more callers
-                share the second.
+            interval_s: The shortest time between the starts of two calls. Callers that arrive
+                during this delay share the next call.
         """
         now = self.now()
         if now > self._pruned_at + 1:

@@ -113,8 +113,8 @@ class StartReports:
         if cause or waited_s >= RECHECK_S:
             # A problem with the workspace's claim is more specific than the pod's own status.
             cause = await self._waiter.request(lambda: self._workspace.start_problem(job, since)) or cause
-        # Events are read earlier if the start timeout is shorter, so that its error can name a
-        # cause.
+        # Read the Events after RECHECK_S, or at the start timeout if that comes first, so that the
+        # timeout's error can name a cause.
         if not cause and waited_s >= min(RECHECK_S, self._timeout_s or RECHECK_S):
             warning = await self._waiter.request(lambda: self._cluster.last_warning(pod or job, since))
             cause = pods.without_subject(warning)

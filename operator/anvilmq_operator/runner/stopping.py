@@ -110,8 +110,9 @@ class Stopping:
         """Return whether one of the pods may still be running, and if so, report that it blocks the attempt.
 
         A lost pod only causes a warning. `is_cleanup` means that the waiting job is a flow's
-        clean-up step. If its wait is sure to end, such a step reports CleanupDeferred, which makes
-        the broker restart the flow's time limit for clean-up.
+        clean-up step. Such a step reports CleanupDeferred, which restarts the flow's time limit for
+        clean-up, so that waiting does not use it up. If the wait might never end, the step reports
+        PodTerminating instead, so that the limit can still expire.
         """
         timeout_s = self._handler.lost_pod_timeout_seconds
         now_ms = self._cluster.clock.wall_ms()
@@ -151,8 +152,8 @@ class Stopping:
         # A job that was deleted from the broker may have been a dependency, and can leave a pod.
         # Look for such jobs among the flow's unfinished pods that no attempt here is following.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
-            # Most of these jobs still exist, and run in other runner replicas. Accept a cached
-            # result of any age, so that the items of a loop do not each ask the broker about them.
+            # Most of these jobs still exist, and are followed by other runner replicas. Accept a
+            # cached answer of any age, so that parallel steps do not all repeat the same request.
             read = partial(self._is_removed, job_id)
             if await self._cluster.shared.read(("removed", job_id), read, since=-math.inf):
                 unsettled.add(job_id)
@@ -172,8 +173,9 @@ class Stopping:
 def _is_wait_bounded(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
     """Return whether the wait for a pod that may still be running can be expected to end.
 
-    The pod must be terminating. It then either stops or is considered lost after the timeout. A
-    timeout of 0 never expires, so in that case the pod must also be less than 1 second overdue.
+    The pod must be terminating, because it then either stops or is considered lost after
+    `lost_timeout_s`. If that is 0, no pod is ever considered lost. The wait is then expected to end
+    only until 1 second after the pod's grace period.
     """
     max_overdue_s = lost_timeout_s or 1
     return pods.is_deleting(pod) and attempts.may_be_running(pod, max_overdue_s, now_ms)

@@ -39,7 +39,10 @@ class Waiter:
         self.since = None
 
     async def pause(self, seconds: float, until: asyncio.Event | None = None) -> None:
-        """Sleep for `seconds`, or until the event is set. Cached results are outdated by then, so stop using them."""
+        """Sleep for `seconds`, or until the event is set.
+
+        Later requests do not reuse cached reads, which may be outdated after the pause.
+        """
         self.require_fresh_reads()
         if until is not None:
             await self._cluster.wait_for(until, seconds)

@@ -66,7 +66,8 @@ class JobView:
         """Replace the state with a fresh read. The caller must clear `changed` before it starts that read."""
         self._objects["Job"] = {job["metadata"]["name"]: job} if job else {}
         self._objects["Pod"] = {pod["metadata"]["name"]: pod for pod in pods}
-        # An event that arrived in the meantime may have been newer than the read.
+        # If a watch event arrived during the read, the lines above may have overwritten newer
+        # state. Another read is then needed.
         self.is_doubtful = self.changed.is_set()
 
     def update(self, kind: str, live: Live) -> None:
@@ -198,7 +199,8 @@ class Watches:
             for _, view, *_ in snapshots:
                 view.invalidate()
             return True
-        await self._cluster.clock.sleep(cluster.RETRY_S)  # The events that were on their way arrive in this time.
+        # Let the watch deliver the events that are in flight, so that they do not count as missed.
+        await self._cluster.clock.sleep(cluster.RETRY_S)
         is_current = True
         for name, view, updates, versions in snapshots:
             # A view that has changed since the snapshot cannot be compared with the list.

@@ -162,9 +162,9 @@ class StepWorkspace:
     async def _record(self, uid: str, nodes: Sequence[types.Job]) -> None:
         """Save the claim's UID in the broker, so that later steps can detect a replaced claim.
 
-        It goes into the progress of the step, and of the loops and templates around it in its
-        scope, because retention can delete the step's own job once those have completed. `nodes`
-        is the path from the flow's root down to the step.
+        The UID is stored in the step's progress. Retention may delete the step's job before the
+        flow ends, so it is also stored in the enclosing loops and nested runs of the same scope.
+        `nodes` is the path from the flow's root down to the step.
         """
         progress = self._notes.progress
         is_private = self._scope_id != self._flow_id
@@ -194,8 +194,8 @@ class StepWorkspace:
     async def _provide(self, job: Live, scope: Scope, path: str, since: float | None) -> Live:
         """Return the scope's claim, and create it if it is missing.
 
-        On first use, a claim is checked for being the only one that the scope's steps have used.
-        Its UID is then put on the owner as a label, so that later calls skip the check.
+        The first call checks that no earlier step left its files on a different claim. It then
+        labels the owner Job with the claim's UID, so that later calls can skip the check.
 
         Args:
             job: The manifest of the step's Job, which will mount the claim at `path`.
@@ -233,9 +233,9 @@ class StepWorkspace:
         is in use or being deleted.
         """
         usable_uid = _usable_claim_uid(owner, claim)
-        # The broker shows which claims the completed steps used, and the Jobs show it for the other
-        # steps. List the Jobs first, so that a step that completes in between is not missed by
-        # both.
+        # Two sources show which claim a step used: the broker once the step has completed, and its
+        # Job until then. List the Jobs first, so that a step that completes between the two reads
+        # appears in at least one.
         scope_jobs = await self._cluster.jobs(f"{pod_workspace.SCOPE}={scope.id}")
         await self._require_no_files_elsewhere(usable_uid)
         own_job_id = job["metadata"]["labels"][attempt.JOB_ID]
@@ -251,11 +251,12 @@ class StepWorkspace:
         return claim
 
     async def _warn_of_sharing(self, owner: Live, scope: Scope) -> None:
-        """Warn in the flow's log if a nested run asks for a size, but shares another run's claim.
+        """Warn if a nested run's workspace size is ignored because it shares another run's claim.
 
-        The owner's FIRST_USER label names the run that created the claim. The label is cleared
-        after the warning, so that it appears only once. `scope.declarations` has the workspace
-        settings of the runs around this step, outermost first.
+        The warning goes to the flow's log. The owner's FIRST_USER label names the run that created
+        the claim. Clearing that label afterwards keeps the warning from being repeated.
+        `scope.declarations` has the workspace settings of the runs around this step, outermost
+        first.
         """
         first_user = owner["metadata"]["labels"].get(render.FIRST_USER)
         asks_for_size = any(declaration.workspace.size for declaration in scope.declarations)
@@ -293,8 +294,8 @@ class StepWorkspace:
                     lost.append(job)
         if not lost:
             return
-        # Suggest a retry from the earliest such step, because none of the steps before it needs the
-        # lost files.
+        # Suggest a retry from the earliest step whose files were lost, so that the retry writes
+        # them again.
         first = min(lost, key=lambda job: job.started_at_ms)
         nodes = await self._retry_until_available(
             lambda: lineage.fetch(self._app, self._cluster.shared.read, self._flow_id, first.job_id)
@@ -309,20 +310,22 @@ class StepWorkspace:
     async def _clear_jobs_of_earlier_claims(self, scope_jobs: Sequence[Live], uid: str, step_id: str) -> None:
         """Delete the Jobs that used a claim other than `uid` and whose outcome has been reported.
 
-        Raises NotReady if such a Job is still unreported, unless it belongs to the step `step_id`.
+        A Job whose outcome has not reached the broker may still be using its claim, so raise
+        NotReady for it. An unreported Job of the calling step, `step_id`, is ignored.
         """
         for metadata in (item for item in scope_jobs if item["labels"].get(render.CLAIM_UID) != uid):
             if attempt.REPORTED in metadata["labels"]:
-                await self._cluster.delete_job(metadata, "Background")  # Its pod holds the earlier claim.
+                # Kubernetes cannot delete the earlier claim while this Job's pod refers to it.
+                await self._cluster.delete_job(metadata, "Background")
             elif metadata["labels"].get(attempt.JOB_ID) != step_id:
                 raise NotReady(f"claim {self._name} was deleted, and Job {metadata['name']} may still be using it")
 
     async def _create_claim(self, job: Live, scope: Scope, path: str, owner: Live | None) -> Live:
         """Create the claim, and its owner if there is none.
 
-        The owner counts toward the namespace's quota of Jobs, so a dry run checks that Kubernetes
-        would still admit the step's Job. If it or the claim is refused, the owner is deleted again,
-        because owners could otherwise fill the quota and leave no room for any step.
+        The owner counts toward the namespace's quota of Jobs, so a dry run checks that there is
+        still room for the step's Job. If the dry run or the claim is refused, the owner is deleted.
+        Unused owners could otherwise fill the quota and keep every step from starting.
         """
         _, workspace, template = scope.outermost_with_size
         job = copy.deepcopy(job)  # The caller mounts the claim in the original later.
@@ -459,7 +462,8 @@ async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str
         await cluster.patch_job(owner["name"], {render.MISSING_SINCE: ""})
     if pod_workspace.has_expired(run, keep_s, now_ms):
         return True
-    # Mark the owner of a finished run as KEPT, so that a quota error can suggest deleting it.
+    # If the run has finished, label its owner Job as KEPT. When a quota blocks another run, the
+    # error can then suggest deleting this workspace.
     kept = "true" if run.finished_at_ms else ""
     if kept != labels.get(render.KEPT, ""):
         await cluster.patch_job(owner["name"], {render.KEPT: kept})

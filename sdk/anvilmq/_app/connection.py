@@ -35,9 +35,9 @@ class AppConnection:
     ) -> None:
         """Set the connection after the app was created, as in an application factory.
 
-        The arguments are those of `Anvil`. Omitted ones keep their values, but a token replaces a
-        token file, and the reverse. A test environment's broker takes precedence over these
-        settings.
+        The arguments are those of `Anvil`. Omitted ones keep their values, except that passing
+        `token` clears `token_file`, and vice versa. In a test environment, the app uses the test's
+        broker regardless of these settings.
 
         Raises:
             RuntimeError: The app has already connected with other settings.
@@ -54,8 +54,8 @@ class AppConnection:
         if token is not None or token_file is not None:
             arguments |= {"token": token, "token_file": token_file}
         client = self._client
-        # A client that outlives the app belongs to a test environment or a local run, and does not
-        # use these settings.
+        # `outlives_app` marks a client that a test environment or a local run has supplied. It
+        # ignores these settings, so they cannot conflict with it.
         if client is not None and not client.outlives_app:
             new_settings = _read_settings(arguments)
             if new_settings != client.settings:
@@ -111,8 +111,10 @@ class AppConnection:
         `Unavailable`. The app reconnects if you use it again.
         """
         if self._client is not None and self._client.outlives_app:
+            # A test environment or a local run owns this client, so leave it open.
             await self.flush()
         elif (client := self.use_client(None)) is not None and not client.inherited:
+            # A client inherited through a fork is skipped, because the parent process owns it.
             await client.close()
 
     def close_sync(self) -> None:

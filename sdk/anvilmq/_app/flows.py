@@ -261,9 +261,9 @@ class FlowCalls(AppConnection):
         """Return a handle to an existing flow without contacting the broker, as in `app.flow(flow_id)`.
 
         Args:
-            root: For a tree, the root job's definition can come before the ID. It determines the
-                result type.
-            flow_id: The flow ID.
+            root: The flow ID. To get a typed result from a tree, pass the root job's definition
+                here instead, as in `app.flow(album, flow_id)`.
+            flow_id: The flow ID, if `root` is a job definition.
         """
         if isinstance(root, str) != (flow_id is None):
             raise TypeError("pass a flow ID, or the root job's definition and then the flow ID")

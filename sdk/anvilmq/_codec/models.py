@@ -24,9 +24,9 @@ def encode(model: Any) -> bytes:
     """Serialize a model in a form that decodes to an equal model.
 
     The model's default JSON is preferred, because other consumers expect it and the broker compares
-    those bytes when an idempotency key is reused. Aliases, computed fields and `Json` fields can
-    make it unreadable, in which case a round-trip form is used. Raises ValueError if the model has
-    a secret, which pydantic would replace with asterisks.
+    those bytes when an idempotency key is reused. With aliases, computed fields or `Json` fields,
+    the default JSON may not decode, so pydantic's `round_trip` output is tried next. Raises
+    ValueError if the model has a secret, which pydantic would replace with asterisks.
     """
     serializer = model.__pydantic_serializer__
     default: bytes = serializer.to_json(model)

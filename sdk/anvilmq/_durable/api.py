@@ -125,8 +125,8 @@ class DurableCalls:
 
         Args:
             signal: The name that the sender passes to `Anvil.signal` or `anvilmq job signal`.
-            value_type: The type to decode the signal's value to. A value of another type is set
-                aside.
+            value_type: The type to decode the signal's value to. A value of another type is skipped
+                with a warning, and the wait continues.
             timeout: How long to wait, or None for no limit.
             name: A name that is unique within the job. It defaults to `signal`, so set it to wait
                 again after a timeout.
@@ -182,8 +182,8 @@ class DurableCalls:
         Args:
             name: A name for this wait that is unique within the job. In a loop, include the index.
             message: The name that the sender passes to `Anvil.send` or `anvilmq job send`.
-            value_type: The type to decode the message's value to. A value of another type is set
-                aside.
+            value_type: The type to decode the message's value to. A value of another type is
+                skipped with a warning, and the wait continues.
             timeout: How long to wait, or None for no limit.
 
         Returns:
@@ -296,7 +296,8 @@ class DurableCalls:
         sets it aside as a held job. Do not call it inside a step.
 
         Args:
-            name: A name for the change. It has one decision for each job, even in a loop.
+            name: A name for the change. Within one job, every call with this name returns the same
+                answer, even in a loop.
         """
         return await drive(patches.patched(self._run, name))
 

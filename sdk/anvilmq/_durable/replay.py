@@ -200,15 +200,19 @@ class Replay:
             self._end_turn(turn)
 
     def start(self, order: int = 0, *, exclusive: bool = False) -> Routine[None]:
-        """Wait until the branch may start new work or see a new outcome. Earlier outcomes have a lower `order`.
+        """Wait until the calling branch may start new work or see a new outcome.
 
         Args:
-            exclusive: Whether the branch would consume something, so it must first learn whether it
-                has lost a race.
+            order: When the outcome occurred, or 0 for new work. Lower values continue first.
+            exclusive: Whether the branch will consume a message. Such a branch continues alone,
+                after the earlier ones, because they may cancel it and the message would be lost.
         """
         if not self._enter():
+            # The caller is a thread, and threads are not ordered. Only give the other threads time
+            # to reach the `job.patched()` calls that earlier runs saved.
             self._wait_for_threads(lambda: self.history.patches)
         elif self._branches.tasks and (order or self._is_replaying):
+            # The handler has concurrent tasks, so `_decide` chooses when this one continues.
             yield from self._block(self._starting, _Start(order, exclusive))
 
     def catch_up(self) -> Routine[None]:
@@ -431,17 +435,17 @@ class Replay:
             return  # No branch may receive an outcome while one is inside a `paused` block.
         if self._continue_in_order():
             return
-        # The usual order is stuck. Tasks that are busy outside any step get a limited time to reach
-        # one.
+        # No branch is waiting for the next turn. A task that is busy with other work may yet ask
+        # for it, so give such tasks a limited time to reach a step.
         survey = self._survey()
         if any(self._keeps_waiting_for(busy, loop.time()) for busy in survey.busy):
             return
-        # These branches were waiting for the others to replay as much as they could.
+        # Nothing more can be replayed now, so wake the branches that wait for that in `catch_up`.
         if _wake(self._catching_up):
             return
         if self._missing_work and any(busy.is_awaited for busy in survey.busy):
-            # A strict run must reach all the work that earlier runs saved. Drop that requirement,
-            # because a busy branch may yet reach the work, for example once it has a lock.
+            # With `strict=True`, a job is held if its run skips a step that an earlier run saved.
+            # Turn that check off, because a busy task may only be late, for example behind a lock.
             self.history.is_strict = False
         if self._skip_unreachable_turns():
             return
@@ -463,9 +467,10 @@ class Replay:
     def _skip_unreachable_turns(self) -> bool:
         """Wake the branch that waits for the earliest saved turn, and return whether there is one.
 
-        This is for a replay in which no branch can reach the next saved turn, because its branch
-        was cancelled or the handler has changed. If the job's cancellation must reach the handler
-        at an earlier turn, no branch is woken and the result is False.
+        Call this when no branch asks for the next saved turn, because the branch that had it was
+        cancelled or the handler's code has changed. The replay then skips ahead to a turn that a
+        branch does wait for. It never skips the job's cancellation: if that comes first, no branch
+        is woken and the result is False.
         """
         awaited_turns = [turn for turn in self._by_turn if turn in self._saved_turns]
         if not awaited_turns:

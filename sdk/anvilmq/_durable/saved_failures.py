@@ -134,6 +134,7 @@ def _save_attributes(error: Any, bases: list[type[Exception]], saved: _Saved) ->
             if has_room and name in vars(error):
                 saved.attributes[name] = value
                 attributes_size += json_size
+        # An enum needs a part even if it is valid JSON, because JSON loses its class.
         needs_part = name not in saved.attributes or isinstance(value, enum.Enum)
         if needs_part and not name.startswith(("__", "_anvilmq")):
             part = error_parts.save(name, value)

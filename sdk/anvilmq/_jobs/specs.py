@@ -232,6 +232,7 @@ class JobRef(Generic[A, R]):
             # Wait before encoding, so that blocked callers do not hold encoded payloads in memory.
             await adds.wait_for_capacity(deadline)
         job, size = self._build(args, options)
+        # An older broker would silently ignore newer options, so check that it supports them.
         if (options or self._has_newer_defaults) and (needed := client.unconfirmed([job.spec])):
             await client.run(Client.require, needed, deadline - client.clock.monotonic())
         if not self.app.middleware:

@@ -83,8 +83,8 @@ class Transport(Protocol):
     async def wait_reachable(self) -> None:
         """Wait until an unreachable broker becomes reachable.
 
-        This never returns if the connection has not failed. It may raise after the transport is
-        closed.
+        This waits for a change from failed to connected, so it never returns if the connection has
+        not failed. Callers race it against a timer. It may raise after the transport is closed.
         """
 
     async def close(self) -> None:

@@ -139,8 +139,8 @@ class Channel(base.BaseChannel):
     async def _rebuild_if_failing(self) -> None:
         """Replace a channel that keeps failing to connect.
 
-        A channel never reloads its certificates, and waits for up to two minutes before it repeats
-        a failed DNS lookup.
+        A new channel reads the certificates and looks up the address at once. An existing one never
+        reloads its certificates, and waits up to two minutes to repeat a failed DNS lookup.
         """
         if (
             self._failed_at is None

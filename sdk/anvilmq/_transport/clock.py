@@ -52,8 +52,8 @@ class SystemClock:
 def _pad_delay(seconds: float) -> float:
     """Lengthen a delay so that its timer never fires early.
 
-    Rounding in uvloop can fire a timer 1.5 ms early. Code that then rechecks its deadline would
-    wait forever for a timer that has already fired.
+    Rounding in uvloop can fire a timer 1.5 ms early. The woken code would see that its deadline has
+    not passed and keep waiting, with no timer left to wake it again.
     """
     return seconds + 0.002 if seconds > 0 else seconds
 

@@ -257,9 +257,9 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 def _discard_late_grpc_callbacks(loop: asyncio.AbstractEventLoop) -> None:
     """Make a loop that is about to close ignore the results of cancelled gRPC operations.
 
-    grpc.aio has no way to wait for these results. The next loop that uses gRPC receives them and
-    forwards them to this one, which would log "Event loop is closed". Other callers still receive
-    that error.
+    grpc.aio has no way to wait for these results, so they can arrive after the loop has closed.
+    gRPC then schedules a callback on the closed loop, which logs "Event loop is closed". Only
+    gRPC's callbacks are dropped. Scheduling any other callback still raises that error.
     """
     schedule = loop.call_soon_threadsafe
 

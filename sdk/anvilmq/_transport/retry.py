@@ -19,8 +19,8 @@ OUTAGE_FRACTION: Final = 0.5
 def is_transient(error: errors.CallError) -> bool:
     """Return whether retrying an idempotent call could succeed.
 
-    gRPC reports a connection lost in mid-message as INTERNAL or UNKNOWN. The broker's own errors
-    always have a reason.
+    INTERNAL and UNKNOWN are transient only if they have no `reason`. The broker always sets one, so
+    an error without it comes from gRPC, which reports a connection lost in mid-message this way.
     """
     if isinstance(
         error, (errors.Unavailable, errors.DeadlineExceeded, errors.Cancelled, errors.Overloaded)
@@ -32,8 +32,8 @@ def is_transient(error: errors.CallError) -> bool:
 def delay_s(outage_s: float, jitter: float, error: errors.CallError | None = None) -> float:
     """Return the delay before the next retry, given a random `jitter` in [0, 1).
 
-    The delay grows with the length of the outage. Doubling it on each failure would overshoot a
-    quick broker restart. Any delay that the broker requested is added.
+    The delay is proportional to the length of the outage so far. Exponential backoff would keep
+    clients waiting long after a quick broker restart. Any delay that the broker requested is added.
     """
     retry_after_s = (
         error.retry_after.total_seconds() if error is not None and error.retry_after else 0.0

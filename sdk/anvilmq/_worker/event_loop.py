@@ -29,7 +29,9 @@ def run_until_done(future: asyncio.Future[Any]) -> None:
         except (SystemExit, KeyboardInterrupt) as error:
             frames = traceback.walk_tb(error.__traceback__)
             if not any(frame.f_code is _RUN_CALLBACK for frame, _ in frames):
-                raise  # The application's own signal handler wants to exit.
+                # The exception did not come from a task or a callback of the loop, so the
+                # application's own signal handler raised it in order to exit.
+                raise
             # The task has stored the exception too, so a handler that awaits it fails as usual.
             _log.warning(
                 "task_tried_to_exit: a task raised %s", type(error).__name__, exc_info=error

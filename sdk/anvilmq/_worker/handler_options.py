@@ -28,8 +28,8 @@ def declare_limits(
 ) -> list[wire.HandlerLimits]:
     """Return each handler's `max_attempts` and `attempt_timeout` for the broker to enforce.
 
-    Values beyond the broker's limits are omitted with a warning, because it would reject the
-    worker's connection.
+    If a handler's values exceed the maximum that the broker accepts, the handler is left out with a
+    warning. The broker would otherwise reject the worker's connection.
     """
     declared: list[wire.HandlerLimits] = []
     for job in definitions:
@@ -92,7 +92,9 @@ class OptionCheck:
         else:
             actual.policy.CopyFrom(job.policy)
             if job.expires_at_ms:
-                # The job has an expiry time and not a duration, so any expiry counts as a match.
+                # The job stores an expiry time, which cannot be compared with the handler's
+                # duration. Copy the handler's value into `actual`, so that any expiry counts as a
+                # match.
                 expires_after = definition.options.get("expires_after")
                 actual.MergeFrom(_to_spec({"expires_after": expires_after}))
         missing = _missing_options(definition, actual)

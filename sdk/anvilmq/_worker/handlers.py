@@ -94,7 +94,10 @@ class Handlers:
     # Methods that run on the handler loop
 
     def _start(self, attempts: Sequence[Attempt]) -> None:
-        """Run async attempts in one shared task, except those that are likely to suspend."""
+        """Run async attempts in one shared task, except those that are likely to suspend.
+
+        Here, to suspend means to yield to the event loop at an `await`.
+        """
         suspending = self._suspending  # The handlers that suspended on their previous run.
         if suspending:
             separate = [attempt for attempt in attempts if attempt.definition in suspending]

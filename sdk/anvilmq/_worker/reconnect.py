@@ -47,9 +47,9 @@ class Reconnect:
     def _is_fatal(self, error: errors.CallError) -> bool:
         """Return whether reconnecting cannot help.
 
-        Authentication and authorization errors are fatal only if the worker has never connected,
-        because otherwise a token rotation may be in progress. A rejected token gets one retry after
-        the token file is reloaded.
+        Once the worker has connected, it retries authentication and authorization errors, because a
+        token rotation may be in progress. Before that, they are fatal, except that a rejected token
+        gets one retry with the reloaded token file.
         """
         if isinstance(error, errors.Unauthenticated):
             return not self._opened_once and self._auth_failures > 0

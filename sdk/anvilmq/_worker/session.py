@@ -370,10 +370,11 @@ class Session:
             self._on_go_away(stream, response.go_away)
 
     def _update_batching(self) -> None:
-        """Let completions accumulate while an acknowledgement is due and no pool is short of credit.
+        """Decide whether to delay job outcomes, so that they are sent together.
 
-        This needs no timer, because the broker acknowledges immediately when anything waits for a
-        completion.
+        Outcomes are delayed until the broker acknowledges the previous ones, unless the worker is
+        draining or a pool is short of credit. No timer is needed to end the delay, because the
+        broker acknowledges at once if anything is waiting for a job to complete.
         """
         self._batching = (
             self._buffer.awaits_acknowledgement
@@ -434,8 +435,8 @@ class Session:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
         if pending.settlement.timed_out:
-            # This was no outcome, but a report that a timed-out handler has ended. Its lease was
-            # already over, so the rejection is expected. The broker still acts on the report.
+            # The rejected message only reported that a timed-out handler has ended. The broker
+            # records that, but also rejects it because the lease is over. Nothing needs resending.
             self._timed_out_leases.pop(pending.lease.token, None)
         elif error.reason == errors.LeaseLost.reason:
             self._record_lost(pending.lease)

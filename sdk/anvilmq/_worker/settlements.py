@@ -111,11 +111,12 @@ def _is_temporary(error: Exception | None) -> bool:
 def _history_mismatch(attempt: Attempt, replay: Replay, ending: AttemptResult) -> str:
     """Describe how a durable run fell short of what earlier runs saved, or return "" to accept it.
 
-    A mismatch suggests that the handler's code has changed. Either a strict handler's last attempt
-    failed before a saved step, or the run missed a `job.patched()` call that the job has taken.
+    A mismatch suggests that the handler's code has changed. There are two kinds. A handler with
+    `strict=True` fails for the last time before it reaches a saved step. Or the run never reaches a
+    `job.patched()` call that returned True in an earlier run.
     """
     error = ending.error
-    # A step's saved failure that leaves the handler ends the job too.
+    # The job ends if this attempt is final, or if the handler did not catch a step's saved failure.
     ends_job = ending.is_final or (error is not None and replay.failures.caused(error))
     if replay.cancel_calls_ms:
         return ""  # The run is suspending only to cancel the jobs that it has called.
@@ -236,8 +237,9 @@ def replace_rejected(
 ) -> tuple[wire.Settlement, int] | None:
     """Return a permanent failure, and its size, to send in place of a rejected settlement.
 
-    The lease is still valid, so the job would otherwise stall. Return None if the rejected
-    settlement was itself a failure without a custom delay.
+    The lease is still valid, so without a replacement the job would stall. Return None if the
+    broker rejected a plain failure (one without a retry delay), because it would reject the
+    replacement too.
     """
     was_failure = rejected.settlement.outcome == wire.SETTLE_OUTCOME_FAIL
     if was_failure and not rejected.settlement.HasField("retry_after_ms"):

@@ -66,8 +66,10 @@ def on_shutdown_signal(callback: Callable[[], None]) -> Iterator[None]:
         return
 
     def fall_back(_number: int, _frame: FrameType | None) -> None:
-        # A job that calls `loop.add_signal_handler` replaces the wakeup socket, so the listener
-        # misses the signal.
+        # Normally the listener thread calls `callback`. It misses the signal if a job has replaced
+        # the wakeup socket, as `loop.add_signal_handler` does, so call `callback` here in that
+        # case. The only way to read the current socket is to set one, so restore the job's
+        # afterwards.
         current = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
         if current != writer.fileno():
             signal.set_wakeup_fd(current)

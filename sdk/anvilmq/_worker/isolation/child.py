@@ -46,6 +46,8 @@ def main(socket_fd: int, stack_fd: int) -> None:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     for fd in (socket_fd, stack_fd):
         os.set_inheritable(fd, False)
+    # Write the stack to `stack_fd` on a crash, and on the SIGUSR2 that the worker sends before it
+    # kills this process, so that the worker can report where the handler was.
     faulthandler.enable(stack_fd, all_threads=False)
     faulthandler.register(signal.SIGUSR2, stack_fd, all_threads=False, chain=True)
     connection = Connection(socket_fd)
