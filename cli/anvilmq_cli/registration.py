@@ -119,9 +119,11 @@ def register(
 
     Args:
         prints_data: Whether the command takes the options for the output format.
-        connects: Whether it takes the connection options. If not, using one is an error.
-        only_reads_files: An exception to that error, for an offline command such as `lint`. Connection options before
-            its name are ignored, so that it also works for a user whose shell alias is `anvilmq --url HOST:PORT`.
+        connects: Whether the command takes connection options such as --url. If it does not,
+            passing one is normally an error.
+        only_reads_files: Whether to ignore connection options before the command's name instead of
+            rejecting them. This lets an offline command such as `lint` work for a user whose shell
+            alias is `anvilmq --url HOST:PORT`.
     """
     shared = shared_options(prints_data=prints_data, connects=connects)
     callback = _make_callback(command, shared, ignored=_CONNECTION if only_reads_files else ())

@@ -1,8 +1,8 @@
 """Finds the steps that a run bypasses when an optional step fails (rule 9.4).
 
-A step that needs the result of a failed optional step is skipped, and that skip does not stop the
-steps after it. If the skipped step is a gate, the run continues without the check. `lint` predicts
-this, and the broker reports it.
+A step that needs the result of a failed optional step is skipped, but the steps after the skipped
+one still run. That is dangerous if the skipped step was a check that should guard them. `lint`
+warns of this in advance, and the broker reports it when it happens.
 """
 
 from __future__ import annotations
@@ -29,11 +29,12 @@ class Links(NamedTuple):
 
 
 def step_after_skip(steps: Sequence[Links], optional: str, reader: Links) -> str | None:
-    """Return the name of a step that still runs after `reader` is skipped, or None if there is no such step.
+    """Return the name of a step that may run by accident after `reader` is skipped, or None.
 
-    `reader` is skipped if it needs the result of the step named `optional`, and that step fails. A
-    step whose condition tests the failed step or a skipped one was written with this case in mind,
-    so it does not count. `steps` must omit the clean-up steps, which run in any case.
+    Suppose that the step named `optional` fails. `reader` is then skipped if it needs the result of
+    `optional`. A later step is not returned if its condition tests the failed step or a skipped
+    step, because its author has planned for this case. `steps` must omit the clean-up steps, which
+    always run.
     """
     if optional not in reader.required:
         return None  # The failure does not skip `reader`.

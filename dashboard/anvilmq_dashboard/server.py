@@ -51,9 +51,11 @@ async def serve(
 ) -> AsyncIterator[str]:
     """Serve the dashboard until the context exits, and yield its URL.
 
-    On a loopback address, the URL signs the user in with the token in `broker`. Elsewhere, that
-    token is not used. `api` turns on the HTTP API, which never uses it. `log_url` is the template
-    of a link to a log viewer.
+    Args:
+        broker: The connection settings. Their token is used only if `listener` has a loopback
+            address. The yielded URL then signs the user in with that token.
+        api: Whether to serve the HTTP API too. Its callers never get to use the token in `broker`.
+        log_url: The template of a link to a log viewer.
     """
 
     def connect(token: str | None) -> Transport:
@@ -99,19 +101,19 @@ async def serve_sessions(
     )
     config = uvicorn.Config(
         app,
-        # By default, uvicorn prefers httptools if it is installed. That drops the body of a request
-        # with an Upgrade header, which Java's HttpClient sends.
+        # Do not let uvicorn choose httptools, which drops the body of any request that has an
+        # Upgrade header. Java's HttpClient sends that header.
         http="h11",
         log_config=None,
         access_log=False,
         server_header=False,
         lifespan="off",
         ws="none",
-        # Trust in a proxy depends on the connection's address, which X-Forwarded-For must not
-        # replace.
+        # Ignore X-Forwarded-For. A trusted proxy is recognized by the connection's address, and
+        # uvicorn would replace that address with the header's value.
         proxy_headers=False,
-        # Load balancers commonly reuse a connection for 60 seconds, and respond with 502 if it has
-        # been closed.
+        # Keep idle connections open for longer than the 60 seconds for which load balancers
+        # commonly reuse them. Reusing a closed connection would cause a 502.
         timeout_keep_alive=75,
         timeout_graceful_shutdown=10,
     )

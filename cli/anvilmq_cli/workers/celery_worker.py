@@ -115,7 +115,8 @@ def run(
         )
     if grace is not None:
         times.duration_ms("--grace", grace)  # Only validates it, because the worker takes the text.
-    # PID 1 ignores a signal without a handler.
+    # Exit on SIGTERM during startup. In a container this process can be PID 1, which ignores any
+    # signal that has no handler.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))
     served = values.split_list("--queues", queues) if queues else None
     excluded = values.split_list("--exclude-queues", exclude_queues) if exclude_queues else None

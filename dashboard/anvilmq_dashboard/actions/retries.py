@@ -60,10 +60,10 @@ async def restart_job(context: Context, job_id: str) -> str:
 
 
 async def redrive_job(context: Context, job_id: str) -> str:
-    """Run a dead-lettered job again, and return the confirmation with any warnings.
+    """Run a failed job again, and return the confirmation with any warnings.
 
-    The broker deletes the dead letter and retries the original failed job. If that job is gone,
-    the broker adds it to its queue again.
+    `job_id` is its follow-up job in a dead-letter queue. The broker deletes the follow-up job and
+    retries the failed job. If the failed job has been removed, the broker recreates it.
     """
     job = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
     return f"Sent the job back to {job.queue}.{warnings(job.later_steps, job.warnings)}"
@@ -155,16 +155,17 @@ def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
 
 
 async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_api.PlannedStep]]:
-    """Preview marking one step as done. Both results are empty if the broker cannot preview it or would refuse it.
+    """Preview marking one step as done.
 
     Returns:
-        Sentences that name the steps that would run, and the other failed steps that can be marked
-        as done too.
+        A pair: sentences that name the steps that would run, and a list of the other failed steps
+        that can be marked as done too. Both are empty if the broker is too old for a preview or
+        would refuse the request.
     """
     if retry_plans.FEATURE not in context.info.features:
         return "", []
-    # Marking a step as done can also replace a result that was lost, and for that, the broker
-    # requires a new result. Its value does not affect the preview, so always send "null".
+    # Always send a dummy result, because the broker requires one for a step whose own result was
+    # lost. The value does not affect the preview.
     request = flow_api.RetryFlowRequest(
         flow_id=step.flow_id, done_step=step.job_id, done_result_json="null"
     )

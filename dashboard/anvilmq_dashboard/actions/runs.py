@@ -79,11 +79,12 @@ async def show_form(context: Context) -> Response:
         flow = await context.admin.get_flow(
             flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True)
         )
-        # `split` turns a JSON object into the JSON text of each value, by name. A run records the
-        # parameters that it was given, and, since release 0.6, the defaults that it used.
+        # Collect the earlier run's values: the defaults that it used (recorded since release 0.6),
+        # overridden by the parameters that it was given. `split` turns a JSON object into a
+        # dictionary of JSON texts.
         defaults = run_parameters.split(flow.defaults_json)
         earlier = defaults | run_parameters.split(flow.parameters_json)
-        # The notice explains where the form differs from that run.
+        # `notice` tells the user where the form differs from the earlier run.
         if fields and not flow.parameters_json:
             notice = "The parameters of that run were not recorded, so these are the defaults."
         else:

@@ -120,9 +120,10 @@ async def _resume_group(context: Context, group: str) -> str:
 
 
 async def _retry_group(context: Context, group: str) -> str:
+    """Retry the job that halted a group, resume the group, and return the confirmation."""
     if job_id := (await _load_group(context)).halted_by_job_id:
-        # Retry before resuming, so that later jobs cannot overtake this one. It may have been
-        # retried already.
+        # Retry before resuming, so that the group's later jobs cannot overtake this one.
+        # JobStateConflict means that the job has already been retried.
         later_steps: list[str] = []
         with suppress(errors.JobStateConflict):
             response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))

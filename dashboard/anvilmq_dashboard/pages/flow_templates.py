@@ -1,6 +1,7 @@
 """The list of flow templates, and the page for one template.
 
-Calls are made one at a time, because the engine would handle concurrent ones in one long iteration.
+These pages call the broker sequentially. The broker's single-threaded engine would handle
+concurrent calls in one long batch, which would delay its other work.
 """
 
 from __future__ import annotations

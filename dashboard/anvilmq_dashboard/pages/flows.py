@@ -116,12 +116,12 @@ async def _show_graph(
 ) -> Response:
     """Show the steps of a graph, or the items of a loop, on a timeline. Only a graph also gets a diagram."""
     if root.truncated:
-        # The items of loops may have used up the response's limit, so read again with only the
-        # direct children.
+        # The response hit its size limit, possibly because of the items of nested loops. Read only
+        # the root's direct children instead, so that those items do not crowd them out.
         request = flow_api.GetFlowRequest(job_id=root.job.job_id, depth=2, max_children=1_000)
         root = (await context.admin.get_flow(request)).root
     steps = list(flow_steps.outline(root))
-    # Those that are not inside a loop or a template.
+    # The diagram shows only the steps that are not inside a loop or a nested template.
     outermost_steps = [step for step in steps if not step.parents]
     root_step = flow_steps.FlowStep(root.job.node_key, root, after=())
     start_ms, length_ms = flow_steps.time_range(root, steps, context.info.now_at_ms)

@@ -33,9 +33,10 @@ class Problem(Exception):
             body, self.status, headers.get(self.status), "application/problem+json"
         )
         if self.status == 401 and method == "POST":
-            # Some webhook senders send the password in their URL only after a Basic challenge. Only
-            # a POST gets one, because a browser would prompt for a password and then keep sending
-            # it. A browser's POST never gets here, because it is refused for its Origin header.
+            # Also offer Basic authentication, because some webhook senders wait for that challenge
+            # before they send the password from their URL. Offer it only for a POST, so that a
+            # browser never prompts for a password and then keeps sending it. (A POST from a browser
+            # is refused earlier, because of its Origin header.)
             response.headers["www-authenticate"] = 'Basic realm="AnvilMQ"'
             response.headers.append("www-authenticate", "Bearer")
         return response

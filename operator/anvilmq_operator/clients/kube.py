@@ -132,8 +132,10 @@ class Kube:
     ) -> dict[str, Any]:
         """Create the object, or only validate it. Fails with a conflict if it already exists.
 
-        The API server stores a raw JSON field byte for byte. With `canonical`, the object is sent
-        as YAML, so that the server itself encodes that field.
+        Set `canonical` for an object with an immutable raw JSON field, such as a
+        ControllerRevision's `data`. Any later patch makes the API server re-encode that field, and
+        fails if the bytes change. `canonical` sends the object as YAML, so that the server stores
+        its own encoding from the start.
         """
         namespace = manifest["metadata"]["namespace"]
         return await self._call(

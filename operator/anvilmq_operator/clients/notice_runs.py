@@ -78,13 +78,13 @@ async def find_stuck(
     suspects = await _find_suspect_jobs(brokers, namespace, flow_runs)
     stuck = {}
     for key, job in suspects.items():
-        # `pooled` lists the queues that may lack a worker because a WorkerPool will start one. Pass
-        # none, so that a pool that fails to start a worker is reported too.
+        # Pass no `pooled` queues. `inspect_job` would excuse their lack of a worker, which would
+        # hide a WorkerPool that fails to start one.
         inspection = await runs.inspect_job(brokers, namespace, job.job_id, pooled=())
         cause = inspection.blocker
         if cause is None:
             continue
-        # An active job is a suspect only if its worker reports it as blocked.
+        # `_find_suspect_jobs` returns an active job only if its worker reports it as blocked.
         is_blocked = job.state == types_pb2.JOB_STATE_ACTIVE
         if cause.reason == Reason.NO_WORKER or is_blocked:
             stuck[key] = StuckRun(job.flow_id, cause)

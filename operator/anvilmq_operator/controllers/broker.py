@@ -51,8 +51,8 @@ _EXPANSION_UNSUPPORTED: Final = "the storage class does not allow volume expansi
 async def reconcile(ctx: Context, key: model.Key) -> None:
     """Create or update the Broker's objects and write its status. Raises KubeError or AnvilError.
 
-    Brokers get a new default image a few at a time. One that cannot be reconciled is marked with
-    `set_blocked`, so that the others do not wait for it.
+    When the operator's default image changes, Brokers are upgraded a few at a time. If this Broker
+    cannot be reconciled, `set_blocked` lets the other Brokers be upgraded without waiting for it.
     """
     # Use the API threads that are reserved for Brokers, which other kinds cannot fill.
     with kube.broker_lane():
@@ -150,14 +150,14 @@ class _Reconciliation:
                 upgrade = await self._choose_image(observed)
                 # Choosing the image may have written the Broker's status.
                 observed = msgspec.structs.replace(observed, broker=self._resource)
-            # The data is backed up before the image changes. Change nothing while that backup runs,
-            # because a restart would end it. The exception is a pod that is not yet configured
-            # with the location in `spec.backup`. It must be updated before it can make the backup.
+            # Change nothing while the pre-upgrade backup runs, because a pod restart would abort
+            # it. However, if the pod does not have the backup location from `spec.backup` yet,
+            # continue, because the pod needs that update to make the backup.
             spec = self._broker.spec
             if upgrade.is_backing_up and image_changes.has_backup_location(observed, spec):
                 break
-            # A new pod could not start with an invalid `spec.backup`, so change nothing if the
-            # running broker rejects it. Only the first pass asks.
+            # Ask the running broker to validate `spec.backup`, on the first pass only. If it is
+            # invalid, change nothing, because a new pod could not start with it.
             is_first_pass = not acted
             if is_first_pass and await self._rejects_backup_settings(observed):
                 if upgrade.is_backing_up:
@@ -173,11 +173,11 @@ class _Reconciliation:
         await self._report(observed, upgrade, acted=acted)
 
     async def _report(self, observed: plan.Observed, upgrade: Step, *, acted: bool) -> None:
-        """Find out how the broker is doing, and write its status.
+        """Check the broker's health, and write the Broker's status.
 
-        The checks record any problem in `self._stalled`. If Kubernetes has refused to create the
-        pod, this also makes it try again. `acted` is whether `run` ended while it was still
-        changing objects.
+        Each check records its problem in `self._stalled`. If Kubernetes has refused to create the
+        broker's pod, this method also triggers a retry. `acted` is whether the last pass of `run`
+        changed any object.
         """
         self._ctx.upgrades.note_image(self._namespace, image_changes.current_image(observed))
         self._detect_stall(observed)
@@ -185,7 +185,8 @@ class _Reconciliation:
         # The version is empty if no pod is ready, or if the broker does not respond.
         version = await self._fetch_version() if observed.serves else ""
         self._check_dashboard_options(version)
-        # The status says if a change is waiting for the broker's upgrade, or else for a backup.
+        # Say in the status what a pending change is waiting for: an upgrade of the broker, or the
+        # backup that precedes an upgrade.
         wait_message = self._replace_stall_with_upgrade_wait()
         if not wait_message and upgrade.is_backing_up:
             wait_message = upgrade.condition.message
@@ -213,19 +214,19 @@ class _Reconciliation:
     async def _choose_image(self, observed: plan.Observed) -> Step:
         """Advance the Broker's upgrade, and put the image to use now into `self._broker`.
 
-        Brokers get a new default image a few at a time, and one Broker's upgrade is its "turn". A
-        turn succeeds when the restarted broker responds. No watch reports that, or the end of the
-        backup that precedes a change of image, so the Broker is requeued until they happen.
+        Brokers are upgraded to a new default image a few at a time, so each waits for its "turn". A
+        turn succeeds when the restarted broker responds.
         """
         ctx = self._ctx
         new_broker_responds = False
         if ctx.upgrades.awaits_result(self._namespace) and observed.is_rolled_out:
             new_broker_responds = bool(await self._fetch_version())
-            # `_fetch_version` also recorded the features that the new broker supports. Refresh the
-            # cached Broker, through which the resources that wait for those features see them.
+            # `_fetch_version` also recorded the new broker's features. Refresh the cached Broker,
+            # so that the resources that are waiting for those features see them.
             ctx.remember(self._resource)
         step = ctx.upgrades.advance(observed, self._broker.spec, is_running=new_broker_responds)
         self._broker = _effective(ctx, msgspec.structs.replace(self._broker.spec, image=step.image))
+        # Poll, because no watch event reports the end of the pre-upgrade backup or of a turn.
         if step.is_backing_up or ctx.upgrades.is_in_turn(self._namespace):
             ctx.queue.add(self._resource.key, ctx.settings.poll_seconds)
         await self._save_upgrade(step)
@@ -234,8 +235,8 @@ class _Reconciliation:
     async def _save_upgrade(self, step: Step) -> None:
         """Save the upgrade's progress in the status, and post its Events.
 
-        The progress is kept in memory, and `with_records` copies it into a status. It is saved
-        before it is acted on, so that it survives a restart of the operator.
+        `ctx.upgrades` keeps the progress in memory, and `with_records` copies it into a status.
+        Call this before changing the workload, so that a restarted operator can resume the upgrade.
         """
         ctx = self._ctx
         before = self._resource
@@ -248,8 +249,8 @@ class _Reconciliation:
         status = ctx.upgrades.with_records(before, status)
         await ctx.write_status(before, status)
         self._resource = msgspec.structs.replace(before, status=status)
-        # An outdated CRD drops the status fields that it does not declare. The progress would then
-        # look new at each reconciliation, and its Events would be repeated.
+        # Post no Events if the installed CRD is outdated. The API server may then drop the saved
+        # progress, so every reconciliation would see it as new and repeat the Events.
         is_crd_outdated = bool(ctx.statuses.undeclared(model.BROKER))
         if not is_crd_outdated:
             await broker_events.post_upgrade(
@@ -257,12 +258,14 @@ class _Reconciliation:
             )
 
     def _replace_stall_with_upgrade_wait(self) -> str:
-        """Report a wait instead of an error if the broker is too old but will soon be upgraded.
+        """Turn a "broker too old" error into a wait, if the broker will soon be upgraded.
 
-        In that case, clear `self._stalled` and return the message for the status. Otherwise, return
-        "". Always tell the upgrade scheduler whether the broker is too old, as those go first.
+        The error means that the spec uses a feature that the running image lacks. If an upgrade is
+        coming, clear the error from `self._stalled` and return a message for the status. Otherwise,
+        return "".
         """
         is_too_old = self._stalled is not None and self._stalled.reason is Reason.BROKER_TOO_OLD
+        # Brokers whose image is too old are upgraded before the others.
         self._ctx.upgrades.set_too_old(self._namespace, is_too_old=is_too_old)
         if not (is_too_old and self._ctx.upgrades.is_coming(self._namespace)):
             return ""
@@ -404,12 +407,14 @@ class _Reconciliation:
         binding = observed.objects.get(("Secret", n.BINDING))
         rotation = self._resource.annotations.get(model.ROTATE, "")
         tokens = t.decide(admin, binding, rotation, self._new_tokens)
+        # Record in the admin Secret whether this Broker has a spec. If such a Broker is deleted,
+        # the operator must not replace it with a default Broker, which would lack its settings.
         tokens = msgspec.structs.replace(tokens, configured=bool(self._resource.spec))
         if (
             tokens.is_rotating
             and observed.serves
-            # A mounted Secret takes about a minute to update. Publishing the new token before then
-            # would lock out clients.
+            # The broker reads its tokens from a mounted Secret, which takes about a minute to
+            # update. Publishing the new token before then would lock out clients.
             and await self._all_replicas_accept(observed, tokens.next_binding)
         ):
             tokens = tokens.published()
@@ -486,8 +491,8 @@ class _Reconciliation:
             )
             return
         self._requeue_with_backoff(DELETION_RECHECK_S)
-        # A ready Broker keeps its status. That happens when a volume expansion recreates the
-        # StatefulSet but not the pod.
+        # Do not report a ready Broker as provisioning. A Broker stays ready during a volume
+        # expansion, which recreates the StatefulSet but keeps the pod.
         if view.broker_view(self._resource, None).state is not BrokerState.READY:
             await _write(
                 self._ctx,

@@ -96,7 +96,8 @@ class Context:
         key = resource.key
         self.notices.observe(resource)
         if key.kind == model.FLOW_RUN:
-            # This keeps the runs that compete for a concurrency slot in order.
+            # `run_line` tracks unsubmitted FlowRuns, so that those that compete for a concurrency
+            # slot are submitted in order.
             self.run_line.observe(resource)
         elif key.kind == model.BROKER:
             self.upgrades.observe(resource)
@@ -147,13 +148,14 @@ class Context:
         users = self.registry.dependents_of(template.namespace, template.name)
         outer_templates = self.registry.outer_templates(template.namespace, template.name)
         for key in (*users, *outer_templates):
-            # Forget that the broker has checked the resource, so that it is sent for a new check.
+            # Mark the resource as unsent, so that it is sent again and the broker validates it
+            # against the changed template.
             self.registry.sent.discard(key)
             self.queue.add(key)
         for outer in outer_templates:
             for key in self.registry.dependents_of(outer.namespace, outer.name):
                 if key.kind == model.FLOW_RUN:
-                    # A run of an outer template does not start until the nested ones are applied.
+                    # The FlowRun may have been waiting for this nested template to be applied.
                     self.queue.add(key)
 
     def _queue_now(self, key: model.Key) -> None:

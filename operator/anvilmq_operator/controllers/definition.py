@@ -121,19 +121,20 @@ async def delete_or_release(
 async def _send(kind: Kind) -> dict[str, Any] | None:
     """Send the definition to the broker. Return the new status, or None to keep the old one.
 
-    A definition in `registry.sent` is not sent again merely to check it against the templates that
-    it uses. Its key is added there, but is removed again if this attempt produces no status.
+    The definition is also marked as sent in `registry.sent`. Without that mark, a definition that
+    uses templates would be sent again at every resync, for the broker to validate it against them.
     """
     key = kind.resource.key
     sent = kind.ctx.registry.sent
-    # Add the key before the call. If a template changes meanwhile, `queue_dependents` removes it,
-    # and it is sent again.
+    # Add the mark before the call. If a template changes during the call, `queue_dependents`
+    # removes the mark, so the definition is sent again.
     sent.add(key)
     status = None
     try:
         status = await _upsert(kind)
     finally:
         if status is None:
+            # The broker may not have received this version.
             sent.discard(key)
     return status
 
@@ -151,10 +152,13 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
         invalid, denial = await ctx.managed_pools.check(resource)
         if invalid is not None:
             return _rejected(kind, invalid)
-        # An admission policy refused a dry run of a pod. The policy can change, so only warn.
+        # `denial` says why an admission policy refused a dry run of a handler's pod. Only warn,
+        # because the policy can change.
         if denial:
             await ctx.events.post(resource, Reason.REQUEST_DENIED, denial, warning=True)
-        if resource.adopts:  # An annotation lets it take over an unowned definition.
+        # The `adopt` annotation lets the resource take over an unowned definition of the same name.
+        # Data that was restored from another namespace still names its old owner, so clear that.
+        if resource.adopts:
             await _release_from_other_namespace(ctx, resource)
         stored, outcome = await kind.upsert()
     except KubeError as error:
@@ -223,8 +227,8 @@ def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
     now = ctx.clock.wall_ms()
     needs_user_action = verdict.is_final
     if needs_user_action:
-        # If only an edit of this very resource can help, remember the rejection, so that resyncs do
-        # not send it again.
+        # Remember the rejection if only an edit of this resource can fix it, so that resyncs do not
+        # keep sending the same spec.
         if plan.is_lasting(resource, verdict):
             ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
         return plan.failed(resource, verdict, now)

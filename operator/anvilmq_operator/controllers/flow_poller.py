@@ -110,10 +110,11 @@ class FlowPoller:
     async def _poll_namespace(self, namespace: str, entries: list[Entry], now: float) -> None:
         """Fetch the state of a namespace's flows in batches, and queue the FlowRuns that changed.
 
-        Each entry is a FlowRun, which is "open" until it finishes. Inspecting a flow, to find what
-        blocks it, takes several calls. Each poll therefore inspects only the open runs whose last
-        inspection is oldest. If the broker is unreachable, the remaining runs report an outage.
+        Each entry is a FlowRun, which is "open" until it finishes. If the broker is unreachable,
+        the runs that have not been fetched yet report an outage.
         """
+        # Inspecting a flow to find what blocks it takes several calls. Each poll therefore inspects
+        # only a few open runs, starting with those that were inspected longest ago.
         entries.sort(key=lambda entry: self._inspected_ms.get(entry.key, -math.inf))
         open_keys = [entry.key for entry in entries if entry.is_open]
         keys_to_inspect = set(open_keys[:MAX_INSPECTIONS])
@@ -174,8 +175,8 @@ class FlowPoller:
         """Refresh a flow's cached steps if they are old or its job counts have changed.
 
         Only a graph has steps, so a plain tree of jobs is skipped. To limit the load on the broker,
-        each poll selects only some unfinished flows, and `is_selected` is whether this is one of
-        them. A finished flow does not have to be selected.
+        an unfinished flow is refreshed only if the current poll has chosen it (`is_selected`). A
+        finished flow is refreshed whether or not it was chosen.
         """
         if summary is None or not summary.is_graph:
             return

@@ -1,9 +1,10 @@
-"""Keeps the pod and HTTP handlers of a namespace's JobSchedulers and FlowTemplates in one WorkerPool.
+"""Keeps the pod and HTTP handlers of a namespace's schedulers and templates in one WorkerPool.
 
-The pool is the record of each resource's last valid handlers, so an invalid edit leaves the
-previous ones running. The runner is the worker that serves the pool. A placeholder is a renamed
-copy of a removed handler. It never runs, and stays in the pool only until the work that the removal
-left behind is finished.
+The operator owns this "managed" pool, and the runner is its worker. The pool stores each resource's
+last valid handlers, so an invalid edit leaves the previous ones running.
+
+A placeholder is a renamed copy of a removed handler, and never runs. It stays in the pool either to
+keep the runner's permissions for active runs, or to record that jobs must still be cancelled.
 """
 
 from __future__ import annotations
@@ -95,7 +96,8 @@ class ManagedPools:
             in `registry.dry_runs`.
         """
         denial = ""  # The cluster refused a pod as the user wrote it.
-        warning = ""  # It refused a pod with sample values for `$(...)`, so real pods may pass.
+        # The cluster refused a pod whose `$(...)` references had sample values. Real pods may pass.
+        warning = ""
         if handlers and not self._settings.runs_handlers:
             return Verdict(Reason.HANDLERS_DISABLED, _DISABLED), ""
         for handler in (model.parse(item, Handler) for item in handlers):
@@ -131,8 +133,10 @@ class ManagedPools:
         sample = attempt.sample_pod(Pool(namespace, MANAGED_POOL, uid=""), handler)
         volume = handler.workspace
         if volume is not None:
-            # Mount the volume that a run's steps share, as a real pod would. A volume without a
-            # size is inherited from an outer template, which may let several pods use it at once.
+            # Mount the workspace volume, as a real pod would. `is_shared` means ReadWriteMany, and
+            # without it `mount` rejects a pod that has a required podAffinity. A volume without a
+            # size is inherited from an outer template, so its mode is unknown. Assume that it is
+            # shared.
             is_shared = volume.access_mode == workspace.SHARED or not volume.size
             workspace.mount(sample, "sample", volume.mount_path, is_shared=is_shared)
         await self._kube.create("Pod", sample, dry_run=True)
@@ -269,8 +273,8 @@ class ManagedPools:
         handlers = await self._merge(
             namespace, before, changes, existing, has_kube_access=has_kube_access
         )
-        # Cancel before writing the pool, so that the next sync repeats the cancellation if the
-        # operator crashes.
+        # Cancel the jobs of removed handlers before writing the pool. If the operator crashes in
+        # between, the pool still lists those handlers, so the next sync repeats the cancellation.
         placeholders = await self._cancel_removed(
             namespace, before, handlers, has_kube_access=has_kube_access
         )
@@ -299,8 +303,9 @@ class ManagedPools:
     def _runner_reads_revisions(self, namespace: str, pool: Manifest | None) -> bool:
         """Return whether the runner must read earlier handlers from ControllerRevisions.
 
-        It must if a template pins each run to the handlers that the run started with. Once the pool
-        has this setting, it stays on, because pinned runs can outlast their template's pinning.
+        This is needed if any template pins its runs, which makes each run keep the handlers that it
+        started with. The setting is never turned off again, because pinned runs can still be active
+        after the user has turned pinning off.
         """
         if pool and pool["spec"].get("readsRevisions"):
             return True
@@ -318,9 +323,9 @@ class ManagedPools:
         """Return the handlers in `before`, with those of each resource in `changes` replaced.
 
         Args:
-            existing: The UIDs and handler names of the resources that still exist. A handler that
-                matches neither is dropped. The name keeps the handlers of a resource that was
-                restored from a backup with a new UID. If this is None, nothing is dropped.
+            existing: The UIDs and handler names of the resources that still exist, or None to skip
+                this check. A handler is dropped unless its owner's UID or its own name is listed.
+                Names count too, because a resource that is restored from a backup has a new UID.
             has_kube_access: Whether the runner can read a template's earlier revisions.
         """
         handlers = []
@@ -333,8 +338,9 @@ class ManagedPools:
         for (kind, name), current in changes.items():
             handlers += current
             if has_kube_access and kind == model.FLOW_TEMPLATE:
-                # Active runs may still use removed handlers, which the runner reads from revisions.
-                # Placeholders keep the permissions and Secrets that it has for those handlers.
+                # Active runs may still need a removed handler, which the runner reads from a
+                # revision. Add placeholders, so that the runner keeps the permissions and Secrets
+                # for it.
                 handlers += await self._placeholders(namespace, name, before, current)
         return handlers
 
@@ -356,7 +362,8 @@ class ManagedPools:
         kept_queues = {_queue_of(item) for item in handlers}
         removed = [item for item in before if item["name"] not in kept_names]
         placeholders = []
-        # A queue that has lost all of its handlers is cleaned up once, using any one of them.
+        # Pick one removed handler for each queue that has no handlers left. `clean_up` cancels the
+        # jobs of all of the queue's handlers, so one call per queue is enough.
         abandoned_queues = {
             _queue_of(item): item for item in removed if _queue_of(item) not in kept_queues
         }
@@ -366,9 +373,10 @@ class ManagedPools:
                 owner = item["owner"]
                 placeholder_name = f"{owner['name']}{PLACEHOLDER}removed-{owner['kind'].lower()}"
                 placeholders.append(item | {"name": placeholder_name})
-        # A removed handler whose queue remains was one step of a template. With Kubernetes access,
-        # the runner looks for that step in the template's earlier revisions, and runs or fails its
-        # jobs. Without that access, the operator must fail the runs that need the step.
+        # If a removed handler's queue still has other handlers, a template has lost one step. A
+        # runner with Kubernetes access deals with that step's jobs itself, by looking in the
+        # template's earlier revisions. Otherwise, the operator must fail the runs that need the
+        # step.
         if not has_kube_access:
             for item in removed:
                 if _queue_of(item) in kept_queues:
@@ -378,11 +386,12 @@ class ManagedPools:
     async def _placeholders(
         self, namespace: str, template: str, before: list[Manifest], current: list[Manifest]
     ) -> list[Manifest]:
-        """Return renamed copies of a template's old handlers, so that the runner can finish the template's active runs.
+        """Return the placeholders that let the runner finish a template's active runs.
 
         The runner gets only the access that the pool's handlers need, such as permission to create
-        pods, or a mounted Secret. One copy is kept for each kind of access that the `current`
-        handlers do not need. The copies never run.
+        pods, or a mounted Secret. Removing a handler could therefore take away access that active
+        runs still need. Return one placeholder for each kind of access that an old handler needed
+        and no `current` handler needs.
         """
         # All of a template's steps share this queue.
         queue, _ = inline.step_target(template, step="")

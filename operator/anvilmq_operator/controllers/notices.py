@@ -118,8 +118,9 @@ class Notices:
         followed.subject = notice_subjects.with_failures(followed.subject, definition)
         self._update_pending(state, followed)
         if (key, Topic.FAILED_RUNS) not in state.pending:
-            # No failed backfill (of a scheduler) or direct run (of a template) awaits a notice.
-            # Save the broker's total of those, so that the next notice counts only later ones.
+            # No failure is waiting to be reported, so make the broker's current total the baseline
+            # for the next notice. `other_failure` counts a scheduler's failed backfills, or the
+            # failed runs of a template that was started directly.
             failure = followed.subject.other_failure
             _set_failure_baseline(followed, failure.count if failure else 0)
 
@@ -230,8 +231,8 @@ class Notices:
             settle_ms=self._settings.notice_settle_seconds * 1_000,
             repeat_ms=self._settings.notice_repeat_seconds * 1_000,
         )
-        # Some changes only update the record of what was reported, such as another failure of a
-        # failing scheduler.
+        # Record the changes that need no notice. For example, once a scheduler has been reported as
+        # failing, its further failed runs are only recorded.
         followed.record = plan.updated_silently(subject, followed.record, situation)
         for topic in Topic:
             if not self.is_enabled and topic is not Topic.TEST:
@@ -241,15 +242,17 @@ class Notices:
             if change is not None:
                 state.pending[subject.key, topic] = change
             elif earlier is not None and (earlier.reason == plan.RECOVERED or earlier.is_repeat):
-                # An unsent recovery or reminder is no longer true. An unsent problem stays, because
-                # it did happen.
+                # The unsent change no longer applies. Drop it if it is a recovery or a reminder,
+                # which would now be false. An unsent problem is kept, because the problem did
+                # happen.
                 del state.pending[subject.key, topic]
 
     async def _deliver(self, namespace: str, state: _Namespace) -> None:
         """Post the pending changes as one notice, and record them as reported.
 
-        After an error, they stay pending and the next attempt is delayed. If no receiver is
-        configured, they are dropped unrecorded, unless one is a test notice: that is an error.
+        After an error, the changes stay pending and the next attempt is delayed. If no receiver is
+        configured, the changes are dropped without being recorded. A missing receiver counts as an
+        error only if the user has asked for a test notice.
         """
         changes = notice_bodies.by_priority(state.pending.values())
         error = ""
@@ -327,9 +330,9 @@ class Notices:
         unsaved = [
             followed for followed in state.resources.values() if followed.record != followed.saved
         ]
-        # Save the records that list no problem first, because a lost recovery does more harm. If
-        # the operator restarted before saving one, the status would still list the old problem as
-        # reported, and its next occurrence would get no notice.
+        # Save the records of recovered resources (those with no `reasons`) first, in case the
+        # operator restarts midway. If a recovery were lost, the status would still list the old
+        # problem as reported, so its next occurrence would get no notice.
         unsaved.sort(key=lambda followed: bool(followed.record.reasons))
         for followed in unsaved:
             key = followed.subject.key
@@ -363,10 +366,10 @@ def _remove_pending(state: _Namespace, change: Change) -> None:
 
 
 def _set_failure_baseline(followed: _Followed, count: int) -> None:
-    """Set the broker's total of failed runs so far, so that the next notice counts only the failures after them.
+    """Record the total of failed runs so far, so that the next notice counts only later ones.
 
-    The status is written whenever `record` differs from `saved`. Both get the number, so this alone
-    causes no write.
+    `saved` is updated too, to avoid a status write for this change alone. The status is written
+    whenever `record` differs from `saved`.
     """
     followed.record = replace(followed.record, count=count)
     followed.saved = replace(followed.saved, count=count)
@@ -375,10 +378,11 @@ def _set_failure_baseline(followed: _Followed, count: int) -> None:
 def _stuck_problem(
     run: notice_runs.StuckRun | None, previous: Problem | None, now_ms: int
 ) -> Problem | None:
-    """Describe a stuck run as a Problem, which is reported only once it has lasted for some time.
+    """Describe a stuck run as a Problem, or return None if no run is stuck.
 
-    That time restarts when a different run is stuck, so a queue that is slow but moving is not
-    reported.
+    `must_settle` delays the notice until the problem has lasted for a while, counted from
+    `since_ms`. The count restarts whenever a different run is stuck, so a queue that is slow but
+    moving is not reported.
     """
     if run is None:
         return None

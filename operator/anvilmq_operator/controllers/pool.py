@@ -151,7 +151,10 @@ class PoolController:
         ctx.queue.add(model.Key(DEMAND, namespace, name), self._poll_s(state.spec))
         before = state.reading
         await self._read_demand(state)
+        # A superseded pool stays at zero replicas, because the operator's own pool runs its
+        # handlers.
         needs_scaling = self._desired(state) != state.replicas and not state.is_superseded
+        # The reading changes type when the demand becomes known or unknown.
         if needs_scaling or type(before) is not type(state.reading):
             ctx.queue.add(key)
         elif state.reading != before:
@@ -194,8 +197,8 @@ class PoolController:
         handlers = state.spec.handlers
         is_operators_own_pool = bool(handlers) and state.pool.is_managed(handlers)
         if state.spec.replicas.is_fixed and is_operators_own_pool:
-            # This pool serves the queues of all schedulers and templates that have handlers. Its
-            # demand would cost one call per queue, and could not change its size.
+            # Skip reading the demand, because it cannot change a fixed size. It would also be
+            # costly: one call for the queue of every scheduler and template that has handlers.
             state.reading = None
             return
 
@@ -397,8 +400,8 @@ def _is_owned(live: Manifest, pool: Pool) -> bool:
 def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
     """Return hashes of the desired manifest and of the live object's version, to detect a change to either."""
     metadata: dict[str, Any] = live["metadata"]
-    # Prefer `generation`, which status updates do not change, but not every kind has one. Editing
-    # a label does not change it either, so the labels are hashed too.
+    # Prefer `generation`, because it ignores status updates. Some kinds have only a
+    # `resourceVersion`. `generation` also ignores label edits, so the labels are hashed too.
     version = metadata.get("generation") or metadata["resourceVersion"]
     return parts.fingerprint(manifest), parts.fingerprint(
         [metadata["uid"], version, metadata.get("labels")]

@@ -118,8 +118,8 @@ class Reconciler:
         if key.kind == model.FLOW_TEMPLATE:
             ctx.queue_dependents(key)
         elif key.kind == model.FLOW_RUN and key not in ctx.registry.entries:
-            # Take the run out of the line of unsubmitted runs. If its key is still cached, a new
-            # FlowRun has taken the name, and the place in the line belongs to that one.
+            # Remove the run from the line of unsubmitted runs. The condition above skips this if a
+            # new FlowRun already has the same name, because the line's entry is then the new run's.
             ctx.run_line.forget(key)
         elif key.kind == model.WORKER_POOL:
             ctx.queue.add(key)

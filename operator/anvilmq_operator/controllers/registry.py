@@ -176,10 +176,11 @@ class Registry:
             self.outlines[key.namespace].pop(key.name, None)
 
     def may_be_outdated(self, key: model.Key) -> bool:
-        """Return whether the broker's copy of a definition may be outdated despite an equal spec.
+        """Return whether to send a definition to the broker again although its spec is unchanged.
 
-        An older AnvilMQ version may have ignored the definition's `$(...)` references, or a
-        template that it uses may have changed. The caller then has it sent again.
+        There are two reasons to do so. An older AnvilMQ version may have stored the definition
+        while ignoring its `$(...)` references. Or a template that the definition uses may have
+        changed, so the broker must validate the definition again.
         """
         entry = self.entries[key]
         if entry.template:
@@ -189,8 +190,8 @@ class Registry:
         if not entry.synced or entry.paused:
             return False  # Only an applied definition that is not paused is sent again.
         if key in self.sent:
-            # It has been sent since the operator or broker last started, and since its template
-            # last changed.
+            # The definition was already sent after the last restart of the operator or broker, and
+            # after the last change to its templates.
             return False
         return entry.has_references or entry.uses_templates
 
@@ -353,15 +354,19 @@ class Registry:
         return next((name for name in nested_names if self.is_being_applied(namespace, name)), "")
 
     def is_being_applied(self, namespace: str, template: str) -> bool:
-        """Return whether the broker will soon accept or reject a template, with no user action."""
+        """Return whether a template is only waiting for the broker to accept or reject it.
+
+        This is False if the template is missing, is already applied, or needs a fix from the user.
+        """
         own = self.templates.get((namespace, template))
         _, *nested_names = self.inner_templates(namespace, template)
         if own is None:
             return False
         if not own.awaits_nested:
             return own.is_undecided
-        # The broker refused this template because it lacked a nested one. The operator sends it
-        # again by itself, provided that every nested template gets applied.
+        # The broker refused this template because a nested template had not been applied yet. The
+        # operator will send it again automatically, but only if every nested template is applied or
+        # is still awaiting the broker's decision.
         for name in nested_names:
             nested = self.templates.get((namespace, name))
             if nested is None:

@@ -55,8 +55,10 @@ class RemovedHandlers:
         if broker and broker.state is BrokerState.MISSING:
             return True
         try:
-            # The broker can start new runs until it drops a deleted resource's definition. Check
-            # before cancelling, or a run that starts between the two calls would be missed.
+            # A deleted resource can still start runs until the broker drops its definition, so the
+            # clean-up may have to be repeated. Check that before cancelling. In the other order, a
+            # run could start after the cancellation, just before the definition is dropped, and
+            # never be cancelled.
             may_start_more_runs = await self._is_deleted_but_still_in_broker(namespace, owner)
             if owner["kind"] == model.FLOW_TEMPLATE:
                 # An empty name selects every step.
@@ -69,7 +71,7 @@ class RemovedHandlers:
         return not may_start_more_runs  # Any later run would need another clean-up.
 
     async def fail_runs_of_step(self, namespace: str, handler: Mapping[str, Any]) -> None:
-        """Cancel the jobs of one step that was removed from a template. Raises KubeError."""
+        """Fail the runs that need a removed step, by cancelling its jobs. Raises KubeError."""
         (queue,) = handler["queues"]
         if queue in self._registry.pooled_queues(namespace):
             return  # A user's WorkerPool serves the queue, and may run the jobs.
@@ -160,13 +162,13 @@ class RemovedHandlers:
             if is_unrunnable(node)
         ]
         if is_template_deleted:
-            # Also cancel the sibling steps that would keep the run's concurrency slot. Do so
-            # first: they are found through the unrunnable steps, so a retry after a crash could
-            # not find them once those are cancelled.
+            # Also cancel the run's other steps if they would keep its concurrency slot occupied.
+            # Cancel them first, because the search for them starts from the unfinished unrunnable
+            # steps. In the other order, a retry after a crash would no longer find them.
             for node in await self._find_steps_keeping_slots(namespace, root, is_unrunnable):
                 await self._cancel_step(namespace, node.job.job_id, reason)
-        # Go backwards. Clean-up steps are listed last, and cancelling the other steps first would
-        # start them.
+        # Cancel in reverse order, so that the clean-up steps, which are listed last, go first.
+        # Otherwise, cancelling the ordinary steps would start the clean-up steps.
         for node, _ in reversed(unrunnable):
             await self._cancel_step(namespace, node.job.job_id, reason)
         cleanup_names = [node.job.node_key for node, is_cleanup in unrunnable if is_cleanup]
@@ -178,8 +180,9 @@ class RemovedHandlers:
     ) -> None:
         """Cancel a queue's unfinished jobs whose names start with a template's `prefix`.
 
-        This finds the template's steps in other flows, such as those that a durable handler has
-        called. If `job_name` is not empty, only the jobs with that name are cancelled.
+        The caller has already searched the template's own flows. This catches the template's steps
+        that run as part of other flows, as when a durable handler has called the template. If
+        `job_name` is not empty, only the jobs with that name are cancelled.
         """
         wanted = job_service_pb2.JobFilter(
             queue=queue, name=job_name, search=prefix, states=_UNFINISHED
@@ -228,11 +231,12 @@ class RemovedHandlers:
         for parent in (root, *descendants):
             steps = [step for step in parent.children if not step.job.finished_at_ms]
             runnable = [step for step in steps if not is_unrunnable(step) and not step.step.cleanup]
-            # A nested template is checked in its own iteration, so only ordinary steps count here.
+            # Leave out the steps that run a nested template. This loop visits each of those as a
+            # `parent` later.
             unrunnable = [step for step in steps if is_unrunnable(step) and not step.step.template]
             if not runnable or not unrunnable:
                 continue
-            # Any one of these jobs shows whether their run has a concurrency limit.
+            # Every step's job records whether its run has a concurrency limit, so check only one.
             if await self._needs_slot(namespace, unrunnable[0].job.job_id):
                 # Go backwards, because cancelling a step can start one that follows it.
                 to_cancel += reversed(runnable)

@@ -88,9 +88,10 @@ async def _describe_or_fall_back(
 ) -> dict[str, Any]:
     """Return the final status of a scheduler whose spec was just accepted or rejected.
 
-    If it was accepted, add the schedule's description and warnings. If an edit was rejected, the
-    broker keeps running the previous version. Apply the new `spec.suspend` to that version, so that
-    the user can still pause it, and report its runs. That needs a broker that can be reached.
+    An accepted spec gets the schedule's description and warnings. After a rejected edit, the broker
+    keeps running the previous version, so the status reports that version's runs. `spec.suspend` is
+    still applied to the previous version, so that the user can pause it. If the broker is
+    unreachable or has no previous version, the status is returned unchanged.
     """
     if conditions.is_true(status, Condition.READY):
         return await _describe(ctx, resource, broker, status)
@@ -109,8 +110,8 @@ async def _describe(
 ) -> dict[str, Any]:
     """Return the status with the broker's description of the schedule, and with the current warnings."""
     operator_warnings = _operator_warnings(ctx, resource, broker)
-    # Ask the broker again whenever there are warnings, because one can expire without an edit, as
-    # a warning about a daylight saving change does.
+    # Always refresh a status that has warnings, because a warning can expire without an edit. An
+    # example is the warning about an upcoming daylight saving change.
     has_warnings = "warnings" in status or bool(operator_warnings)
     is_current = plan.is_applied(resource) and "description" in status and not has_warnings
     if is_current:

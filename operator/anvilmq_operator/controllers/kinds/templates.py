@@ -34,8 +34,9 @@ class TemplateKind(Kind):
 
     def __init__(self, ctx: Context, resource: model.Resource, broker: BrokerView) -> None:
         super().__init__(ctx, resource, broker)
-        # Only a namespace with a managed pool has revisions. Check for the pool now, because this
-        # edit may remove its last handler, and the revisions must still be deleted afterwards.
+        # A revision stores a template's pod and HTTP handlers, which run in the operator's own
+        # WorkerPool. A namespace that does not use that pool therefore has no revisions to delete.
+        # Check now, because applying this edit can remove the last handler and delete the pool.
         self._may_have_revisions = ctx.managed_pools.is_used(self.namespace)
 
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
@@ -95,7 +96,10 @@ class TemplateKind(Kind):
         return [warning[: conditions.MAX_MESSAGE] for warning in warnings[:MAX_WARNINGS]]
 
     async def _adopt_restored_revisions(self, needed_spec_hashes: Collection[str]) -> None:
-        """Take over the revisions that the template had under its UID before a cluster restore."""
+        """Reattach the template's revisions after a cluster restore has given it a new UID.
+
+        `needed_spec_hashes` identifies the older revisions that active runs still use.
+        """
         try:
             await revisions.adopt(self.ctx, self.resource, needed_spec_hashes)
         except KubeError as error:
@@ -144,25 +148,26 @@ class TemplateKind(Kind):
         The status of a paused or terminating template is returned as it is.
         """
         resource = self.resource
-        # `kubectl delete --cascade=orphan` would leave the template's revisions behind, although
-        # nothing can use them.
+        # If the template is being deleted with `--cascade=orphan`, delete its revisions here.
+        # Kubernetes would leave them behind, and nothing could use them.
         await revisions.delete_if_orphaning(self.ctx, resource)
         if resource.is_paused or resource.deleting:
             return status
         status = self._with_current_warnings(status or dict(resource.status))
         if stored is not None and stored.last_run:
             status["lastRun"] = stored.last_run
-        # The sweep deletes unused revisions, and refreshes these two counts in the status.
+        # `sweep` deletes unused revisions. It also refreshes the status's counts of the runs that
+        # use an older revision (outdated) or are outside the concurrency limit (uncounted).
         has_run_counts = {"outdatedRuns", "uncountedRuns"} & {*status, *resource.status}
         if self._may_have_revisions or has_run_counts:
             return await revisions.sweep(self.ctx, resource, status)
         return status
 
     def _with_current_warnings(self, status: dict[str, Any]) -> dict[str, Any]:
-        """Return the status with fresh versions of the warnings that can change without an edit of this template.
+        """Return the status after recomputing the warnings that depend on other resources.
 
-        They concern the workspaces and concurrency slots of nested templates, and a broker that is
-        too old for notices.
+        These warnings can change without an edit of this template. They concern the workspaces and
+        concurrency slots of nested templates, and a broker that is too old for notices.
         """
         # An outline summarizes a template's workspace and the templates that it nests.
         outlines = self.ctx.registry.outlines[self.namespace]
@@ -174,7 +179,7 @@ class TemplateKind(Kind):
         current += shared_slots.warnings(own_outline, outlines)
         if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker):
             current.append(_NO_NOTICES)
-        # The prefixes identify the old versions of those warnings. All other warnings are kept.
+        # Drop the stale copies of the warnings that were just recomputed, and keep all the others.
         prefixes = (workspaces.WARNING_PREFIX, shared_slots.WARNING_PREFIX, _NO_NOTICES)
         old_warnings = status.get("warnings", ())
         others = [warning for warning in old_warnings if not warning.startswith(prefixes)]
