@@ -396,7 +396,7 @@ def effective(
     pull_policy = spec.image_pull_policy or defaults.image_pull_policy
     if _is_unsafe_to_pull(broker_image):
         pull_policy = "Never"
-    # An empty map of resources counts as set.
+    # Compare with None, so that an explicit `resources: {}` overrides the defaults.
     resources = spec.resources
     if resources is None:
         resources = defaults.resources

@@ -90,8 +90,8 @@ class Resync:
     async def run_audits(self) -> None:
         """Compare the cache with the API server periodically.
 
-        The first comparison runs immediately, because the broker's copies of deleted resources are
-        kept until it ends.
+        The first audit runs immediately, because resyncs wait for it before they clean up the
+        broker's copies of deleted resources.
         """
         while True:
             try:
@@ -104,9 +104,10 @@ class Resync:
             await asyncio.sleep(AUDIT_S)
 
     async def sync_namespace(self, namespace: str) -> None:
-        """Queue a namespace's Broker and pools, and the resources that its broker lacks or has in another state.
+        """Resync one namespace. Raises KubeError.
 
-        Raises KubeError.
+        This queues its Broker, its pools, and each resource whose copy in the broker is missing or
+        outdated.
         """
         ctx = self._ctx
         broker = ctx.registry.brokers.get(namespace)
@@ -139,7 +140,8 @@ class Resync:
         except errors.AnvilError as error:
             ctx.log.info("round_failed", namespace=namespace, error=str(error))
             return
-        # `_with_blocker` asks the broker what blocks a scheduler's run. Stop after one failure.
+        # `_with_blocker` asks the broker what blocks a scheduler's run. If that call fails, the
+        # remaining definitions are still compared, but without asking.
         can_inspect = True
         pooled = ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
@@ -285,11 +287,10 @@ class Resync:
             self._ctx.queue.add(entry.key)
 
     async def _list(self, namespace: str) -> dict[model.Key, list[system_service_pb2.Definition]]:
-        """Return the broker's operator-managed definitions, grouped by the resource that owns them. Raises AnvilError.
+        """Return the definitions that an operator has applied, grouped by owning resource.
 
-        `owner.manager` names the installation of the operator that applied a definition, and any
-        installation counts. As a side effect, this tells the notices (alerts) about each
-        definition's failed runs.
+        A definition was applied by an operator if its `owner.manager` is set. Each one is also
+        passed to the sender of notices, which reports its failed runs. Raises AnvilError.
         """
         stored: dict[model.Key, list[system_service_pb2.Definition]] = {}
         for item in await self._ctx.brokers.definitions(namespace, owner_namespace=namespace):
@@ -456,8 +457,9 @@ def _pop_current_definition(
 def _has_unreported_outage(scheduler: Entry, lost_node: str) -> bool:
     """Return whether a scheduler's status should report its broker's outage, but does not yet.
 
-    If the broker's node is lost, `lost_node` names it and every scheduler reports the outage.
-    Otherwise, only one that has handlers or already reports an outage does.
+    `lost_node` names the broker's Kubernetes node if that node has stopped responding. Every
+    scheduler reports a lost node, because it needs an administrator. Other outages are reported
+    only by schedulers that define their own handlers or already show an outage.
     """
     already_reports_outage = scheduler.health_reason == Reason.BROKER_NOT_READY
     should_report = scheduler.has_handlers or already_reports_outage

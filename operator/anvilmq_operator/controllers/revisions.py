@@ -1,7 +1,7 @@
-"""Keeps the handlers of each revision of a FlowTemplate in a ControllerRevision, for as long as a run needs them.
+"""Stores the handlers of each FlowTemplate revision for as long as a run needs them.
 
-Kubernetes' edit and admin roles cannot write that kind. The broker records which revisions its runs
-are pinned to.
+Each revision is stored as a ControllerRevision, which users with Kubernetes' edit or admin role
+cannot modify. The broker records which revision each run uses.
 """
 
 from __future__ import annotations
@@ -82,10 +82,11 @@ async def _adopt_revision(
 
 
 async def delete_if_orphaning(ctx: Context, template: model.Resource) -> None:
-    """Delete the revisions of a template that is being deleted with --cascade=orphan. Raises KubeError.
+    """Delete a template's revisions if the template is being deleted with --cascade=orphan.
 
-    Nothing can use them afterwards, and Kubernetes cannot remove the owner of one that version 0.5
-    or earlier stored.
+    The revisions are useless without their template. They could also block its deletion, because
+    Kubernetes fails to remove the owner reference from revisions that AnvilMQ 0.5 or earlier
+    stored. Raises KubeError.
     """
     if (
         template.deleting
@@ -105,12 +106,12 @@ async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) 
         stored = await ctx.brokers.template(key.namespace, key.name)
         status = definition.with_run_counts(status, stored.runs.outdated, stored.runs.uncounted)
         if model.WORKER_POOL in ctx.settings.kinds:
-            # Keep the current revision and those with runs, or none if the operator is set not to
-            # run handlers.
+            # Keep the current revision, and the older ones that still have runs. If handlers are
+            # disabled in the operator's settings, no revision is needed.
             needed = {stored.owner.spec_hash, *stored.runs.outdated_spec_hashes}
             await _keep_only(ctx, template, needed if ctx.settings.runs_handlers else set())
-        # Outdated runs are on older revisions, and uncounted runs are outside the template's
-        # concurrency limit. Another sweep is needed until the status shows zero for both.
+        # Outdated runs use older revisions. Uncounted runs began before the current concurrency
+        # limit was set. The status shows both numbers, so sweep again until both are zero.
         if not stored.runs.outdated and not stored.runs.uncounted:
             return status
     except errors.NotFound:

@@ -171,12 +171,12 @@ async def _prepare_step(ctx: Context, key: model.Key, resource: model.Resource) 
     broker = await ctx.broker(key.namespace)
     name = resource.spec["templateRef"]["name"]
     if not (plan.flow_id(resource) or plan.is_finished(resource)):
-        # Runs that share a concurrency limit are submitted in order, so first load any waiting
-        # ones that the watch has not delivered yet.
+        # Runs that share a concurrency limit are submitted oldest first, in the order of
+        # `run_line`. Add any older runs that the watch has not delivered yet to that line.
         await ctx.run_line.complete(key.namespace)
     if plan.is_finished(resource):
-        # Use an empty view. The template may be gone, and each lookup would then cost an API
-        # request.
+        # A finished run does not need its template, so use a placeholder. Looking up a template
+        # that has been deleted would cost an API request every time.
         template = TemplateView(name)
     else:
         template = await ctx.template(key.namespace, name)
@@ -263,7 +263,10 @@ async def _follow_cleanup(
 
 
 async def _was_retried_since_poll(ctx: Context, resource: model.Resource) -> bool:
-    """Return whether a finished flow has been retried since the last poll. Raises AnvilError."""
+    """Return whether a user has retried a flow that the FlowRun's status still shows as finished.
+
+    Raises AnvilError.
+    """
     if not plan.can_be_retried(resource):
         return False
     flow_id = plan.flow_id(resource)
@@ -363,8 +366,8 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bo
         ctx.queue.add(resource.key, ctx.settings.notice_interval_seconds)
         return False
     if tool := plan.recreated_by(resource):
-        # If the annotation that records the outcome is outdated, the caller updates it, which
-        # causes another reconciliation. Leave the Event to that one, so it is not posted twice.
+        # Post the Event only once the run's outcome is saved in its annotation. Saving it triggers
+        # another reconciliation, which would otherwise post the Event a second time.
         is_annotation_current = plan.record(resource) is None
         if is_annotation_current:
             message = f"the FlowRun is kept because {tool} would recreate it and run it again; remove its manifest instead"

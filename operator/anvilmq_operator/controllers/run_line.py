@@ -85,15 +85,18 @@ class RunLine:
         pending = line[key.name]
         pending.has_begun_submission = "submitTime" in resource.status
         reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
-        # A restart of the operator loses the arrival numbers, and leaves the order by name. Switch
-        # to that order as soon as a long wait begins, so that a restart during it changes nothing.
+        # If the operator restarts, it loses the arrival numbers and breaks ties by name instead.
+        # That could reorder runs in the middle of a long wait. So when a run starts to wait for its
+        # template or its broker, switch to breaking ties by name right away.
         is_broker_unavailable = reason in WAITING
-        if reason == Reason.TEMPLATE_NOT_READY:  # Clear this run's, and those of earlier arrivals.
+        if reason == Reason.TEMPLATE_NOT_READY:
+            # Switch only this run and the runs that arrived before it.
             self._forget_arrivals(key.namespace, up_to=pending.arrival)
-        elif is_broker_unavailable:  # This delays every run.
+        elif is_broker_unavailable:
+            # An outage delays every run in the namespace, so switch them all.
             self._forget_arrivals(key.namespace, up_to=math.inf)
         if not self._can_start(pending):
-            self._wake_followers(key)  # They may pass a run that cannot start.
+            self._wake_followers(key)  # Its followers no longer have to wait for it.
 
     def note_event(self, key: model.Key, event_type: str | None) -> None:
         """Number a new FlowRun in its order of arrival.
@@ -182,8 +185,8 @@ class RunLine:
             return
         self.observe(resource)
         if key.name in self._pending[key.namespace]:
-            # If the run is deleted now, the watch may never report it. Reconciling it then takes it
-            # out of the line.
+            # Queue the run, because the watch may never report it if it is deleted now. Its
+            # reconciliation notices such a deletion and removes it from the line.
             self._wake(key)
 
     def _forget_arrivals(self, namespace: str, up_to: float) -> None:
@@ -195,14 +198,15 @@ class RunLine:
             has_number = pending.arrival > 0
             if has_number and pending.arrival <= up_to:
                 pending.arrival = 0
-                self._wake_followers(pending.key)  # One of them may now be ahead of it.
+                self._wake_followers(pending.key)  # A follower may now sort before this run.
 
     def _holds_up(self, earlier: _Pending, later: _Pending) -> bool:
         """Return whether `later` must wait for `earlier`. It need not wait for a run that cannot be submitted."""
         if earlier.is_denied:
             return False  # The operator may not write its status, and so cannot submit it.
         if earlier.is_rejected and earlier.template != later.template:
-            return False  # The broker said that its template is not ready, which does not affect other templates.
+            # Only the earlier run's template is not ready, so runs of other templates can go ahead.
+            return False
         return self._can_start(earlier)
 
     def _can_start(self, pending: _Pending) -> bool:

@@ -1,4 +1,8 @@
-"""Backs up a broker before its image changes. The call has its own key in the work queue, so it delays nothing else."""
+"""Backs up a broker before its image changes.
+
+Each backup is a separate item in the operator's work queue, so it does not delay
+reconciliations.
+"""
 
 from __future__ import annotations
 

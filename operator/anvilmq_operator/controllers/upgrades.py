@@ -88,7 +88,8 @@ class Upgrades:
             followed = _from_status(broker)
             self._followed[namespace] = followed
         followed.member = _with_spec_and_health(broker, followed.member)
-        # A blocked Broker, whose last reconciliation could not proceed, is marked as absent too.
+        # `set_aside` marks the Broker as absent. A Broker whose last reconciliation could not
+        # proceed (`is_blocked`) cannot restart either, so it also counts as absent.
         if followed.is_blocked or _is_absent(broker):
             followed.member = upgrade.set_aside(followed.member)
         if broker.is_paused:
@@ -162,8 +163,9 @@ class Upgrades:
 
         progress = self._progress()
         decision = upgrade.decide(member, progress, self._policy, now_ms, is_running=is_running)
-        # A bystander that is only restarting keeps its image until it is back and can be backed
-        # up. The exception is one that had spec.image set, because removing that applies at once.
+        # If a bystander is only down for a restart, postpone its new image so that it can be backed
+        # up first. Do not postpone it if the user has just removed spec.image (`was_pinned`),
+        # because a user's edit takes effect at once.
         may_wait_for_restart = namespace in progress.bystanders and not member.was_pinned
         if may_wait_for_restart and image_changes.is_restarting(observed, spec, now_ms):
             decision = upgrade.Decision(member.image, member.turn)
@@ -219,9 +221,8 @@ class Upgrades:
         """Update a Broker's state from the live objects that its reconciliation has read, and return that state."""
         namespace = observed.broker.key.namespace
         if followed := self._followed.get(namespace):
-            followed.is_blocked = (
-                False  # The Broker can be reconciled again, so undo `set_blocked`.
-            )
+            # The Broker is being reconciled, so it is no longer blocked.
+            followed.is_blocked = False
         self.load(observed.broker)
         followed = self._followed[namespace]
         followed.member = replace(
@@ -261,7 +262,11 @@ class Upgrades:
         self.backups.forget(followed.member.namespace)
 
     def _progress(self) -> Progress:
-        """Work out whose turn is next. Namespaces with a resource that needs a newer broker go first."""
+        """Work out whose turn is next.
+
+        A Broker goes first if its current image lacks a feature that is used by its own spec or by
+        another resource in its namespace.
+        """
         members = [followed.member for followed in self._followed.values()]
         if any(upgrade.is_waiting(member, self._policy) for member in members):
             needed = self._registry.needing_newer_broker()
@@ -288,8 +293,9 @@ class Upgrades:
                 if upgrade.is_waiting(one.member, self._policy)
             }
         if before.is_proof_awaited and not state.is_proof_awaited:
-            # Running on a replaced volume does not prove that the image can open existing data,
-            # so such a Broker's turn could not succeed while others awaited that proof. Now it can.
+            # The upgrade no longer waits for a first success to prove that the image can open
+            # existing data. A Broker with a replaced volume could not give that proof, so its turn
+            # was left unfinished. Queue it, because its turn can now succeed.
             affected |= {name for name, one in self._followed.items() if one.member.has_new_volume}
         for namespace in affected:
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
@@ -323,7 +329,8 @@ def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:
     return replace(
         member,
         pinned_image=broker.spec.get("image") or "",
-        # The condition dates from the last reconciliation, so it shows the previous spec.
+        # The last reconciliation wrote this condition, so it shows whether spec.image was set
+        # before the latest edit.
         was_pinned=conditions.reason_of(status, Condition.UP_TO_DATE) == Reason.PINNED,
         is_healthy=conditions.is_true(status, Condition.READY)
         and not (is_stalled or is_unreachable),

@@ -92,7 +92,7 @@ def may_be_running(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
 def running_problem(pod: Live, first: str = "") -> tuple[str, str] | None:
     """Return a reason and a message if a running pod may never succeed, or else None.
 
-    `first` names the first container of its template, which does the job's work.
+    `first` is the name of the first container in the pod's template, which does the job's work.
     """
     name = pod["metadata"]["name"]
     states = {container: container_state(pod, container) for container in main_containers(pod)}
@@ -275,7 +275,8 @@ def _pod_disruption(pod: Live) -> str:
     if not pods.is_deleting(pod) and not was_evicted:
         return ""
     if _finished_before_disruption(pod, eviction):
-        return ""  # A drain also deletes pods that have already finished.
+        # The pod's work was not interrupted. Draining a node also deletes finished pods.
+        return ""
     if eviction:
         return f"pod {metadata['name']} was evicted ({eviction.get('reason', 'no reason given')})"
     return f"pod {metadata['name']} was deleted"

@@ -98,7 +98,8 @@ class Observed(msgspec.Struct, frozen=True):
     @property
     def is_rolled_out(self) -> bool:
         """Whether the broker serves, every replica is ready and up to date, and no terminating pod is still ready."""
-        # A Deployment does not count a pod that is terminating, which may still be the leader.
+        # Check the pods directly, because a Deployment's status ignores terminating pods, and one
+        # of those may still be the leader.
         has_leftover = any(
             pods.is_deleting(pod) and pods.pod_is_ready(pod) for pod in self.replicas
         )

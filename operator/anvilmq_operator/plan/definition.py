@@ -142,11 +142,11 @@ def decide(
         return Step()
     if resource.is_paused:
         return Step(status=view.paused_status(resource, now_ms))
-    # If the Broker is missing and cannot be created, an applied definition must not stay Ready,
-    # because no other status would show that it has stopped working.
+    # `missing_cause` is set if the Broker does not exist and cannot be created. There is then no
+    # Broker status to show the problem, so the definition must stop being Ready to show it.
     synced = is_applied(resource) and not broker.missing_cause
-    # An applied definition is sent again only if the broker's copy differs, or if it is a template
-    # with a `when` step that the broker has never checked for warnings.
+    # Send an applied definition again only if the broker's copy differs, or to fetch warnings about
+    # its `when` conditions that an earlier release did not record.
     if synced and not drifted and not needs_warnings(resource, broker):
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
@@ -195,10 +195,10 @@ def uses_templates(resource: model.Resource) -> bool:
 
 
 def is_lasting(resource: model.Resource, verdict: verdicts.Verdict) -> bool:
-    """Return whether a rejected definition would be rejected again for as long as it is not edited.
+    """Return whether only an edit of this definition can fix its rejection.
 
-    A name conflict, or a mismatch with a template that it uses, can be fixed by changing the other
-    resource.
+    That is not so for a name conflict, or for a definition that refers to a template. Editing the
+    conflicting resource or the template may fix those.
     """
     return verdict.reason is not Reason.NAME_CONFLICT and not uses_templates(resource)
 
@@ -309,8 +309,8 @@ def _with_hash(
     if stored.warnings is None:
         return status  # The broker has not checked the template this time, so any earlier warnings stay.
     status.pop("warnings", None)
-    # For a template with a `when` step, a missing `warnings` field means "not checked yet", and
-    # causes it to be sent again. So it gets the field even if the list is empty.
+    # If the template has a `when` condition, write `warnings` even if the list is empty. Without
+    # the field, `needs_warnings` would treat the template as unchecked and send it again.
     if stored.warnings or _has_conditions(resource):
         status["warnings"] = list(stored.warnings)
     return status
@@ -368,8 +368,8 @@ def pins_runs(resource: model.Resource) -> bool:
 def with_run_counts(status: dict[str, Any], outdated: int, uncounted: int) -> dict[str, Any]:
     """Return a template's status with new counts of its runs. A count of zero is left out.
 
-    `outdated` runs are on older revisions. `uncounted` runs do not count toward the template's
-    concurrency limit.
+    `outdated` runs use older revisions. `uncounted` runs began before the template's current
+    concurrency limit was set, so the limit does not count them.
     """
     counts = {"outdatedRuns": outdated, "uncountedRuns": uncounted}
     others = {key: value for key, value in status.items() if key not in counts}

@@ -58,8 +58,8 @@ def updated(
 ) -> Changes:
     """Return the history of image changes, newest first, for a Broker that should now have `image`.
 
-    If its workload has another image, the first entry is that change, and says why if no backup can
-    precede it.
+    If the Broker still has another image, the first entry is the change to `image`. If the Broker
+    cannot be backed up before that change, the entry also records the reason.
     """
     current = current_image(observed)
     changes = with_applied(changes, current)
@@ -69,8 +69,8 @@ def updated(
     if current in ("", image):
         return earlier  # The Broker is new, or already has the image.
     if _starts_with_unapplied_change(changes, current, image):
-        # This change is already recorded. Unlike for a new one, an outage is no reason to skip
-        # the backup, so keep waiting for it.
+        # This change is already recorded, so keep waiting for its backup even if the broker has
+        # gone down since. Only an outage at the time of a new change skips the backup.
         change = changes[0]
         cause = _lasting_obstacle(observed, spec)
     else:
@@ -93,8 +93,8 @@ def _starts_with_unapplied_change(changes: Changes, previous_image: str, image: 
 def _drop_one_if_full(changes: Changes) -> Changes:
     """Drop one change from a full history: the oldest that has no backup, or else the oldest of all.
 
-    A rollback or a fixed image is a change too, and must not displace the backup from before the
-    upgrade.
+    Changes with a backup are kept longest. After a failed upgrade, each rollback or new attempt
+    adds an entry, which could otherwise push out the record of the backup from before the upgrade.
     """
     if len(changes) < MAX_CHANGES:
         return changes

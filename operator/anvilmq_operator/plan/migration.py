@@ -84,7 +84,10 @@ def is_reported(status: Mapping[str, Any]) -> bool:
 def decide(
     observed: Observed, broker: EffectiveBroker, tokens: Tokens, *, expansion_rejected: bool
 ) -> list[Action]:
-    """Return the next actions of a needed migration. There are none unless the user has requested it."""
+    """Return the next actions for a Broker whose data is not in the store that its spec selects.
+
+    There are no actions unless `spec.storage` allows a migration.
+    """
     if not broker.spec.storage.allows_migration:
         return []
     actions = plan.apply_changed(
@@ -187,7 +190,8 @@ def _desired_pod(observed: Observed, broker: EffectiveBroker) -> Manifest | None
     step, claim = _step(observed, broker), observed.claim
     if step is Phase.STOPPING:
         return None
-    # A pod would keep a deleted claim from going away.
+    # Copying needs the claim. Run no pod while the claim is being deleted, because Kubernetes does
+    # not remove a claim that a pod uses.
     if step is Phase.COPYING and (claim is None or pods.is_deleting(claim)):
         return None
     return migration_pod(observed.names, broker, check=step is Phase.CHECKING)

@@ -142,7 +142,10 @@ def _test(subject: Subject, record: Record, _situation: Situation) -> Change | N
 
 
 def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Change | None:
-    """Return the change for a recent, unreported failure of a FlowRun, a backfill or a template's direct run."""
+    """Return the notice entry for a recent failure that has not been reported yet, or None.
+
+    This covers FlowRuns, a scheduler's backfills, and runs started directly from a template.
+    """
     # A FlowRun's failure comes from its status. The other two kinds come from the broker.
     failure = subject.reading.failure or subject.other_failure
     if failure is None or not _is_news(failure, reported_mark=record.run, situation=situation):
@@ -199,9 +202,9 @@ def _health(subject: Subject, record: Record, situation: Situation) -> Change | 
     if problems and _is_repeat_due(record, situation):
         return replace(_report(subject, problems[0], record, situation), is_repeat=True)
     if record.reasons and _has_recovered(subject, record, situation):
-        # These fields are written to the record once the notice is sent. If a run fails in the
-        # meantime, its mark is saved in `failure` as if an earlier notice covered it. Writing the
-        # current mark back undoes that, so the new failure gets its own notice.
+        # `updates` is written to the record after the recovery notice is sent. If a run fails
+        # before then, `updated_silently` records that failure as already reported. Resetting
+        # `failure` to its present value undoes this, so that the new failure gets a notice.
         updates = {"reasons": (), "time": "", "failure": record.failure}
         return Change(subject, Topic.HEALTH, RECOVERED, subject.reading.since_ms, updates)
     return None
@@ -269,8 +272,8 @@ def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bo
     if subject.reading.health is not Health.HEALTHY or subject.stuck is not None:
         return False
     if subject.key.kind != model.JOB_SCHEDULER:
-        # `stuck` is also None if the broker has not been asked since the operator started. A run
-        # that was reported as stuck counts as recovered only once the broker has been asked.
+        # After the operator restarts, `subject.stuck` is None until the broker has been asked for
+        # stuck runs. Wait for that answer before reporting that a stuck run has recovered.
         was_stuck = any(reason in _STUCK for reason in record.reasons)
         return subject.is_stuck_known or not was_stuck
     failed_ms = subject.scheduled_failure.at_ms if subject.scheduled_failure else 0

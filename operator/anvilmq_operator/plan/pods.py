@@ -133,8 +133,9 @@ def lost_node(pod: Live | None, now_ms: int) -> str:
     """
     if pod is None or phase(pod) in ("Succeeded", "Failed"):
         return ""
-    # A pod that was already unready gets no mark, but a working kubelet would have stopped it by
-    # its deadline.
+    # Kubernetes marks the pods of a lost node as unready, which reveals nothing if the pod was
+    # unready already. So also treat the node as lost if the pod has outlived its deletion deadline,
+    # because a working kubelet would have stopped the pod by then.
     deadline_ms = conditions.parse_ms(pod["metadata"].get("deletionTimestamp"))
     is_overdue = deadline_ms is not None and now_ms >= deadline_ms + _KILL_MARGIN_MS
     return (

@@ -79,8 +79,8 @@ def build(
     Args:
         resource: The pool.
         deployment: Its Deployment, if it exists.
-        demand: The latest demand, or None if the broker did not report it or the pool is the
-            managed one.
+        demand: The latest demand, or None if the broker did not report it or if this is the pool
+            that the operator creates for its own runner.
         problem: What keeps the pool from working, if anything.
         waiting_for: Why a worker that has not failed is not ready yet, if that is known.
         now_ms: The current time.

@@ -33,9 +33,11 @@ def requested_image(workload: Live) -> str:
 def image_generation(deployment: Live | None, image: str) -> int:
     """Return the value of the GENERATION environment variable for a Deployment that is to run `image`.
 
-    It tells replicas with incompatible builds which of them was deployed later. It starts at 1, and
-    each change of image adds 1, even a rollback. The Broker's `metadata.generation` would not do:
-    it would restart the pods on every edit, and would miss an upgrade of the default image.
+    The value starts at 1, and each change of image adds 1, even a rollback. Replicas with
+    incompatible builds compare their values to learn which replica was deployed later.
+
+    The Broker's `metadata.generation` is not used, because it changes on every edit, which would
+    restart the pods. It also stays the same when the operator's default image changes.
     """
     if deployment is None:
         return 1

@@ -5,8 +5,8 @@ Once a turn has succeeded, the image is proven, and `Policy.limit` Brokers take 
 time. With a limit of 0, they all go at once, without waiting for that proof.
 
 A Broker is *pinned* if its `spec.image` is set, and *absent* if it cannot restart now, for example
-because it is paused. A *bystander* is an absent or unhealthy Broker. It could not prove the image,
-so it gets it without a turn.
+because it is paused. A *bystander* is an absent or unhealthy Broker. Upgrading a bystander would
+not show whether the image works, so bystanders get the image without a turn.
 """
 
 from __future__ import annotations
@@ -140,8 +140,9 @@ def _takes_place(member: Member, policy: Policy, *, is_proven: bool) -> bool:
     if phase is None or phase is Phase.SUCCEEDED:
         return False
     if not is_proven:
-        # Every such turn counts for now. Otherwise, pinning a failed Broker to its old image would
-        # pass the bad image on to the next Broker.
+        # Until the image is proven, count the turn even if the Broker is absent or pinned.
+        # Otherwise, pinning a failed Broker to its old image would let the next Broker start a turn
+        # with the same bad image.
         return True
     return not member.is_absent and _wants_default_image(member, policy)
 
@@ -159,7 +160,8 @@ def _choose_next_turns(waiting: Collection[Member], free_places: int) -> frozens
     eligible = [
         member for member in waiting if member.namespace not in retries and _can_prove_image(member)
     ]
-    # A Broker goes first if its upgrade is needed by a resource in its namespace.
+    # `is_needed` Brokers go first, because a resource in their namespace uses a feature that their
+    # current image lacks.
     eligible.sort(key=lambda member: (not member.is_needed, member.namespace))
     remaining_places = max(0, free_places - len(retries))
     chosen = {member.namespace for member in eligible[:remaining_places]}
@@ -198,16 +200,16 @@ def decide(
         return Decision(policy.image)  # It needs no turn.
     if member.namespace in state.next_turns:
         return Decision(policy.image, _enter(Phase.BACKING_UP, policy, now_ms))
-    # The Broker keeps its image and waits. A failed earlier turn is kept, because it entitles the
-    # Broker to a retry. A successful one is dropped, or a rollback to its image would count as
-    # already proven.
+    # The Broker keeps its image and waits. If its turn for an earlier image failed, keep that turn,
+    # which lets the Broker skip the line. Drop a successful turn, or the earlier image would count
+    # as already proven if it became the default again.
     return Decision(member.image, member.turn if _failed_before(member) else None)
 
 
 def _has_edit_selected_default(member: Member, policy: Policy) -> bool:
     """Return whether the user has just removed spec.image, or set it to the default image.
 
-    A Broker that is pinned to the default image counts only until its turn starts.
+    In the second case, the edit counts as new until the Broker's turn starts.
     """
     if not member.pinned_image:
         return member.was_pinned

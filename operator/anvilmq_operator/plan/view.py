@@ -106,9 +106,9 @@ def _failed_to_suspend(broker: model.Resource) -> bool:
 def template_view(template: model.Resource) -> TemplateView:
     """Summarize a FlowTemplate for the resources that depend on it.
 
-    Its Ready condition counts only if it describes the current generation of the spec. `hash` is
-    empty until the broker has accepted that spec. An early hook is a resource that Helm or Argo CD
-    applies before the rest of its release.
+    A Ready condition that describes an earlier generation of the spec is ignored. `hash` is empty
+    until the broker has accepted the current spec. `is_early_hook` means that Helm or Argo CD
+    applies the template before the rest of its release.
     """
     ready = conditions.find(template.status, Condition.READY)
     is_current = ready.get("observedGeneration") == template.generation

@@ -36,8 +36,9 @@ def settings(backup: Backup | None) -> dict[str, str]:
         # Given only a directory, the broker restores the newest backup in it.
         file_name = "" if backup.restore_from == "latest" else backup.restore_from
         values["ANVILMQ_RESTORE_FROM"] = f"{source}/{file_name}"
-        # A hold keeps the restored jobs from running until a user resumes the broker. A broker that
-        # is too old for this setting rejects it, which is safer than running them at once.
+        # A hold keeps the restored jobs from running until a user resumes the broker. Set it even
+        # for a broker that is too old to support it. Such a broker rejects the setting, which is
+        # safer than running the jobs at once.
         values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.restore_hold else ""
     if backup.s3:
         values |= {"AWS_ENDPOINT_URL": backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}

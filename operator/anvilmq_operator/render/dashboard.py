@@ -57,10 +57,11 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
     metadata = pod.metadata(broker, _COMPONENT)
     settings = {"ANVILMQ_URL": names.uri(tls=broker.spec.tls.enabled)}
     if options.api:
-        # This is a variable because an older image ignores it, but would exit on an unknown flag.
+        # Use an environment variable rather than a flag. An older image ignores an unknown
+        # variable, but exits on an unknown flag.
         settings["ANVILMQ_DASHBOARD_API"] = "1"
     if options.log_url:
-        # Kubernetes expands $(NAME) in a variable, and reads $$ as $.
+        # Escape each $ as $$, so that Kubernetes does not expand $(NAME) in the URL.
         settings["ANVILMQ_DASHBOARD_LOG_URL"] = options.log_url.replace("$", "$$")
     volumes = []
     if broker.spec.tls.enabled and ca:

@@ -53,8 +53,8 @@ def auxiliary_spec(
 ) -> dict[str, Any]:
     """Render the spec of a pod that runs beside the broker.
 
-    Only node affinity is inherited, because a rule that keeps replicas apart could leave no node
-    for this pod.
+    The pod inherits the broker's node affinity, but not its pod affinity or anti-affinity. A rule
+    that keeps the broker's replicas apart could otherwise leave no node for this pod.
     """
     result = spec(broker, container, volumes)
     if nodes := result.pop("affinity", {}).get("nodeAffinity"):

@@ -167,8 +167,8 @@ def _template(pool: Pool, spec: PoolSpec, environment: Environment) -> dict[str,
     metadata: dict[str, Any] = {"labels": _labels(pool, environment)}
     volumes = [_secret_volume("token", spec.token_secret_name or n.BINDING, "token")]
     if spec.handlers and pool.is_managed(spec.handlers):
-        # The runner of the operator's own pool derives its queues from its handlers, and its total
-        # concurrency from its memory limit.
+        # This is the pool that the operator creates itself. Its runner needs no list of queues,
+        # because its handlers name them. It needs its memory limit, to compute its concurrency.
         limit = {"resourceFieldRef": {"resource": "limits.memory", "divisor": "1Mi"}}
         spec = msgspec.structs.replace(
             spec, queues=(), env=(*spec.env, {"name": MEMORY_LIMIT, "valueFrom": limit})
@@ -195,9 +195,9 @@ def _pod_spec(
         "automountServiceAccountToken": spec.needs_account,
         # Service links would inject variables such as ANVILMQ_PORT, which look like settings.
         "enableServiceLinks": False,
-        # As PID 1, a worker would ignore a SIGTERM that arrives before it has a handler. The
-        # kubelet sends only one, so a pod that is deleted while it starts would keep taking jobs
-        # for the whole grace period.
+        # Share the process namespace so that the worker is not PID 1. PID 1 ignores SIGTERM until
+        # it installs a signal handler, so a worker that is deleted while starting would miss the
+        # signal and keep taking jobs for the whole grace period.
         "shareProcessNamespace": True,
         "terminationGracePeriodSeconds": _grace_s(spec) + _EXIT_MARGIN_S,
         "securityContext": pod.security(environment.defaults.pod_template.security_context),
@@ -329,8 +329,9 @@ def _runner_config(pool: Pool, spec: PoolSpec) -> str:
 def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
     """Return the volumes for the runner's configuration, and for each Secret that its HTTP handlers use."""
     secrets = {name for item in spec.handlers if item.http for name in item.http.secrets}
-    # A handler's owner is the JobScheduler or FlowTemplate that defines it. Those resources share
-    # one runner, so a Secret that one of them lacks must not keep its pod from starting.
+    # Handlers that have an `owner` come from JobSchedulers and FlowTemplates, which all share one
+    # runner. Make their Secrets optional, so that one missing Secret does not keep that runner from
+    # starting.
     optional = {"optional": True} if any(item.owner for item in spec.handlers) else {}
     return [
         parts.annotation_volume("runner", _CONFIG, "config"),

@@ -222,8 +222,9 @@ def _with_viewer_tokens(tokens: Mapping[str, str]) -> dict[str, str]:
 def _updated_file(text: str, entries: list[Entry], tokens: Mapping[str, str]) -> str:
     """Return the text of `tokens.yaml` with the operator's tokens set to `tokens`, by name.
 
-    `text` is the current file, and `entries` is its parsed form. Rewriting the file would remove
-    its comments, so read-only viewer tokens are appended if nothing else is missing.
+    `text` is the current file, and `entries` is its parsed form. If the only change is to add
+    read-only viewer tokens, they are appended to the text, which preserves the user's comments. Any
+    other change rewrites the file.
     """
     in_file = _managed_tokens(entries)
     if in_file == tokens:

@@ -1,4 +1,4 @@
-"""Renders the claim that the pods of a flow or a private node share, and the Job that owns it."""
+"""Renders a workspace's PersistentVolumeClaim, and the Kubernetes Job that owns the claim."""
 
 from __future__ import annotations
 
@@ -26,10 +26,13 @@ _NOT_COPIED: Final = (f"{model.GROUP}/", "kueue.x-k8s.io/")
 def owner(
     job: Mapping[str, Any], scope_id: str, workspace: Workspace, template: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Render a Job that never has a pod. Deleting it deletes the claim, so the runner needs no right to delete claims.
+    """Render a suspended Job whose only purpose is to own the claim.
 
-    It copies the labels and the pod of a step's `job`, in order to pass the same admission
-    policies. The pod must already mount the claim, because its containers can refer to that volume.
+    Deleting this Job deletes the claim, so the runner needs no permission to delete claims.
+
+    `job` is the Kubernetes Job of a step. Its labels and pod template are copied, so that the owner
+    passes the same admission policies. That pod template must already have the claim's volume,
+    because its containers may refer to the volume.
     """
     pod = job["spec"]["template"]
     metadata = {

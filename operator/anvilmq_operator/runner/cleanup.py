@@ -126,8 +126,8 @@ class Cleaner:
         except errors.AnvilError as error:
             _log.warning("sweep_failed", error=str(error))
             # The broker may be down. Save each pod's failure on its Job, in case the pod is deleted
-            # during the outage. The pod watch normally does that, but it could be stuck unnoticed:
-            # it is checked only while attempts are running, which they cannot without the broker.
+            # during the outage. Do not rely on the pod watch for this. Only running attempts detect
+            # a stuck watch, and no attempts run while the broker is down.
             async for pod in self._cluster.failed_pods():
                 self._failures.note(pod)
         await self._retire(finished)
@@ -140,8 +140,8 @@ class Cleaner:
         """
         name = metadata["name"]
         if name in self._cluster.followed_jobs:
-            # The label identifies the broker's database. A broker before 0.4 reports no such ID, so
-            # a Job that started before the broker's upgrade lacks the label.
+            # STORE_ID identifies the broker's database. Add it to a Job that started while the
+            # broker was older than version 0.4, which reported no such ID.
             if render.STORE_ID not in metadata["labels"] and (labels := await self.store_labels()):
                 await self._cluster.patch_job(name, labels)
         elif job := await self._read_if_needs_cleanup(metadata):
@@ -351,10 +351,10 @@ class Cleaner:
             return
         kept, excess = _split_newest(jobs, int(limit))
         await self._apply_to_each(report, kept)
-        # The history is read after the patches, so that the later of two concurrent batches sees
-        # both.
+        # List the history only after labelling the new Jobs. If two calls run concurrently, the
+        # later one then sees the Jobs of both, and enforces the limit.
         excess += await self._find_excess_history(handler, outcome, int(limit))
-        # The pods have finished, so there is no need to wait for them.
+        # "Background" deletion does not wait for the Jobs' pods, which have already finished.
         await self._apply_to_each(lambda metadata: self._cluster.delete_job(metadata, "Background"), excess)
 
     async def _find_excess_history(

@@ -68,8 +68,8 @@ class Cluster:
         self.clock = clock
         self.pool = pool
         self.kube = kube
-        # The runner of the operator's own pool can take over other pools' queues. So its selector
-        # has no value, and matches the Jobs of every pool.
+        # The runner of the pool that the operator creates (MANAGED_POOL) can take over other pools'
+        # queues. So it selects every Job that has the pool label, whichever pool the label names.
         self.own_selector = POOL_LABEL if pool.name == MANAGED_POOL else f"{POOL_LABEL}={pool.name}"
         self._configuration = credentials.load(access)
         self.handlers: dict[tuple[str, str], dict[str, Any]] = {}
@@ -203,8 +203,8 @@ class Cluster:
 
         async def read() -> None:
             """Refresh the UIDs of the objects that have warnings, unless that was done too recently."""
-            # Kubernetes has no index or cache for Events, and a long loop leaves tens of thousands
-            # of them.
+            # Listing Events can be slow, so it is rate-limited. Kubernetes has no index or cache
+            # for them, and a flow with a long loop creates tens of thousands.
             started_at = self.now()
             if started_at >= self._warnings_due_at:
                 listing = self.kube.list("Event", self.pool.namespace, field_selector=_START_WARNINGS)
@@ -212,8 +212,8 @@ class Cluster:
                     self._uids_with_warnings = {event["involvedObject"].get("uid", "") async for event in listing}
                 except KubeError as error:
                     _log.warning("events_not_read", error=str(error))
-                # The slower the list, the less often it is repeated, so that it takes about 5% of
-                # the time.
+                # Wait 20 times as long as this request took, so that listing takes about 5% of the
+                # runner's time.
                 duration_s = self.now() - started_at
                 self._warnings_due_at = started_at + min(duration_s * 20, _MAX_WARNING_AGE_S)
 

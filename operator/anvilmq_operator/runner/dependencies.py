@@ -1,4 +1,4 @@
-"""Asks the broker which of a step's dependencies may still have a pod, which takes no Kubernetes request."""
+"""Finds the dependencies of a step that may still have a pod, by asking only the broker."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since:
                 continue
             key = ("dependencies", step.job.job_id, step.job.started_at_ms)
             read = partial(_read_dependencies, app, step, graph.job.job_id)
-            # The dependencies of a loop or a template cannot change until it restarts, so a read of
-            # any age will do.
+            # Reuse a cached read of any age for a loop or a nested template. Its dependencies
+            # cannot change until it restarts, and a restart changes `key`.
             is_loop_or_template = step.job.jobless
             read_since = -math.inf if is_loop_or_template else since
             results.append(await shared.read(key, read, since=read_since))

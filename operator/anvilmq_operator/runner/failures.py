@@ -63,8 +63,9 @@ class Failures:
         names = set(self._unsaved)
         are_all_followed_by_attempts = names.issubset(self._cluster.followed_jobs)
         if not are_all_followed_by_attempts:
-            # A watch that reconnects repeats old failed pods. Skip the Jobs that are gone, or whose
-            # REPORTED label shows that the broker no longer needs their outcome.
+            # Some of these failures may be old, because a watch that reconnects reports failed pods
+            # again. Skip the Jobs that are gone, or whose REPORTED label shows that the broker no
+            # longer needs their outcome.
             unreported = await self._cluster.jobs(self._cluster.own_selector, f"!{attempt.REPORTED}")
             self._unsaved -= names - {metadata["name"] for metadata in unreported}
         for name in names & self._unsaved:
