@@ -352,7 +352,10 @@ def scheduler_status(due_ms: int | None, suspended: bool, problem_reason: str) -
 
 
 def effects_of(change: Change) -> list[Effect]:
-    """Return the effects that tell the engine about a change to one job. A job has a token only while it is running."""
+    """Return the effects that tell the engine about a change to one job.
+
+    A job has a lease `token` only while it is running.
+    """
     before = change.before
     after = change.job
     effects: list[Effect] = []
@@ -368,19 +371,20 @@ def effects_of(change: Change) -> list[Effect]:
                 after.queue, after.name, after.number, before.token, outcome, before.started_at_ms
             )
         )
-    # A job in a group is never reported as queued or parked (delayed), because its group decides
-    # when it is ready.
     if change.ended:
         effects.append(
             Ended(
                 after.queue, after.number, after.created_ms, int(after.state), after.finish_reason
             )
         )
+    # A job in a group gets neither Queued nor Parked (delayed), because its group decides when it
+    # is ready.
     elif after.ready_at_ms is not None and not after.group_id:
         effects.append(Queued(after.queue, after.ready_at_ms))
     elif after.state is State.DELAYED and not after.group_id:
         effects.append(Parked(after.number, after.created_ms, after.run_at_ms))
-    # A setback reports a stall or a failure that the job's worker did not report itself.
+    # A Setback makes the engine tell one of the queue's workers about a failure or a stall. It is
+    # omitted if the job's worker reported the failure, because that worker already knows.
     if change.ended and after.state is State.FAILED:
         if change.attempt_end is None or change.attempt_end.settle_outcome != SettleOutcome.FAIL:
             effects.append(Setback(after.queue, after.ref, failed=True))
@@ -391,9 +395,9 @@ def effects_of(change: Change) -> list[Effect]:
         and not after.starts
         and (before.starts or before.expires_at_ms != after.expires_at_ms)
     ):
-        # The job must start by a deadline, and needs a timer. Either its only start was undone
-        # because it never reached the worker, or the deadline is new, as when a parent stops
-        # waiting for its children.
+        # The job has not started and must do so by a deadline, so the engine needs a timer. This
+        # happens when the deadline is new or has changed. It also happens when the job's only start
+        # is undone, because the delivery never reached the worker.
         effects.append(Expires(after.number, after.created_ms, after.expires_at_ms))
     return effects
 
@@ -429,9 +433,11 @@ class Batch(Protocol):
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[Started]:
         """Start the queue's next ready jobs in order, up to one per slot.
 
-        Fewer jobs are returned if no more are ready, a limit is reached, or the batch has claimed 8
-        MiB of payloads. Slots are used in order, except that a job that has started before can take
-        another one (rules 1.3 and 1.14).
+        Fewer jobs are returned if no more are ready, a queue limit is reached, or the batch has
+        claimed 8 MiB of payloads.
+
+        Slots are normally used in order. A job may take a later slot to avoid the worker that last
+        failed or released it (rule 1.3), or to keep two suspects off one worker (rule 1.14).
         """
 
     def apply_handler_limits(self, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Effect]:
@@ -515,9 +521,10 @@ class Store(Protocol):
     def query(self, query: Query, now_ms: int) -> QueryResult:
         """Run a query against committed state.
 
-        The engine handles WaitJob, ListWorkers and GetInfo itself. The store does not know about
-        workers, so it reports the wait reason NEXT in place of those that depend on workers or the
-        engine.
+        The engine handles WaitJob, ListWorkers and GetInfo itself.
+
+        The store does not know about workers, so it gives a job that is ready to start the wait
+        reason NEXT. The engine replaces that reason if, for example, the queue has no worker.
         """
 
     def get_jobs(self, queries: Sequence[GetJob], now_ms: int) -> Sequence[QueryResult]:
@@ -563,10 +570,11 @@ class Store(Protocol):
         """Return whether any of the queues has a strict rate limit, without querying the database."""
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
-        """Return, for each queue with ready jobs, the time at which its longest-waiting job became ready.
+        """Return, for each queue with ready jobs, when its longest-waiting job became ready.
 
-        Call this between batches. It takes a few index lookups per priority in use. Among jobs that
-        were moved to the front of the queue, only the first one moved is considered.
+        Call this between batches. It takes a few index lookups per priority in use, rather than
+        reading every job. Of the jobs that were moved to the front of the queue, it reads only the
+        one that was moved first.
         """
 
     def metrics(self) -> Snapshot:

@@ -60,14 +60,15 @@ def recover(
 def _load_cache(db: Database, engine_row: Row) -> Cache:
     """Build the store's in-memory cache from the database and the counters in the engine's row."""
     cache = Cache(*engine_row)
-    # Earlier releases saved the counters at the start of a batch, so they can lag behind the rows.
+    # A database from an earlier release can have counters that are too low, because they were saved
+    # before each batch added its rows. Raise them, so that no number is used twice.
     cache.next_number = max(cache.next_number, db.scalar("highest_job_id") + 1)
     after_last_event = db.scalar("highest_event") or 1  # An empty event log starts at 1.
     cache.next_event = max(cache.next_event, after_last_event)
     cache.counts = dict(db.run("all_counts"))
     for queue_id, name, controls in queue_rows.load_all(db):
-        # A deleted (obliterated) queue keeps its row. Skip the query for its next due job, unless
-        # it has jobs again.
+        # A deleted (obliterated) queue keeps its row, and can receive jobs again. While it is
+        # empty, skip the query for its next due job.
         queued = (
             cache.jobs_in(schema.count_key(queue_id, state))
             for state in (State.WAITING, State.DELAYED)
@@ -79,8 +80,9 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
         cache.set_controls(queue, controls)
     cache.deferred = cache.deferred.load(db)  # Work that was left for later transactions.
     cache.restore_held_at_ms = int(db.scalar("get_restore_hold") or 0)
-    # The jobs whose end may free a concurrency slot, and the flows whose clean-up may await one.
+    # Jobs that may free a concurrency slot when they finish.
     cache.run_slot_watches = {number for (number,) in db.run("all_slot_watches")}
+    # Flows whose clean-up steps may be waiting for a concurrency slot.
     cache.waiting_cleanups = {flow for (flow,) in db.run("flows_with_nested_slots")}
     cache.group_counts = dict(db.run("all_group_counts"))
     # Pinned jobs have finished, but are exempt from retention because a parent still needs them.
@@ -93,7 +95,7 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
 
 
 def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
-    """Add a job that was running before the restart to the cache, and return its lease for the engine."""
+    """Add a job that was running before the restart to the cache, and return its lease."""
     (
         number, created_ms, token, queue_id, worker_id, claim_id, lease_ms, timeout_at, started_at, cancel_requested,
         name, attempt, flags, pending, key, stalled, scheduler, group_id,
@@ -108,13 +110,14 @@ def _restore_attempt(cache: Cache, row: Row) -> protocol.HeldLease:
         cancel_requested or flags & schema.NO_BULK_COMPLETION or pending or scheduler
     )
     if not needs_general_path:
-        # `cache.running` has only the attempts that can be completed in bulk.
+        # `cache.running` serves the fast path, which completes many attempts at once. An attempt
+        # that needs extra work when it ends is left out, so it takes the general path.
         cache.running[token] = Running(
             number, created_ms, queue, name, attempt, worker_id, started_at, flags, key or "", group_id or ""
         )  # fmt: skip
     if flags & schema.TIMED_OUT:
-        # The engine gives each restored attempt its whole timeout again. This one has already timed
-        # out, so make it 1 ms.
+        # The engine restarts the timeout of each restored attempt, using the length `timeout_at -
+        # started_at`. This attempt has already timed out, so make that length 1 ms.
         timeout_at = started_at + 1
     return protocol.HeldLease(
         number, created_ms, token, queue.name, worker_id, claim_id or "", lease_ms, timeout_at or 0, started_at,

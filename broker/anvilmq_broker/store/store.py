@@ -69,10 +69,11 @@ class SqlStore:
         return opening
 
     def finish_restore(self, opening: protocol.Opening, now_ms: int, *, hold: bool = False) -> bool:
-        """Requeue the active jobs of a restored database, and skip the ticks that may already have fired (rule 8.2).
+        """Prepare a restored database for use, and return whether it will start in a restore hold.
 
-        With `hold`, the next engine starts on hold (rule 8.7). Return whether it will, which is
-        also the case if the data was already on hold.
+        Jobs that were active are requeued. Ticks since the backup are skipped, because they may
+        already have fired (rule 8.2). `hold` sets a restore hold (rule 8.7). A hold that is already
+        in the restored data stays, even without `hold`.
         """
         # Each job moves to the front of its queue, so the oldest must be requeued last.
         leases = sorted(opening.leases, key=lambda lease: -lease.number)
@@ -80,6 +81,7 @@ class SqlStore:
         batch = self.begin(max(now_ms, opening.now_ms))
         batch.apply([Reap(abandoned=active)], protocol.no_slot)
         definitions.skip_past_ticks(batch)
+        # Make the next engine choose a new ID, so that this copy is not mistaken for the original.
         batch.db.run("clear_store_id")
         if hold:
             batch.db.run("set_restore_hold", str(batch.now_ms))

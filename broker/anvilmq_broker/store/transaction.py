@@ -66,8 +66,8 @@ class Transaction:
     def begin(self) -> None:
         """Start the database transaction.
 
-        If another broker has taken over, or after a restore, this or a later call before the commit
-        raises Fenced.
+        Raises Fenced if another broker has taken over the database, or if the database has been
+        restored. The error may instead come from a later call, before the transaction commits.
         """
         cache = self.cache
         self.db.begin()
@@ -183,11 +183,14 @@ class Transaction:
 
     @property
     def has_run_slots(self) -> bool:
-        """Whether any run may be holding or awaiting a concurrency slot. If False, queries about slots can be skipped."""
+        """Whether any run may hold or await a concurrency slot. If not, skip the slot queries."""
         return bool(self.cache.run_slot_watches or self.staged.run_slot_watches)
 
     def watched_by_run_slots(self, numbers: Iterable[int]) -> set[int]:
-        """Return the job numbers, among those given, whose end may free a concurrency slot or a place in its line."""
+        """Return the given job numbers that concurrency slots are watching.
+
+        When a watched job ends, a run may give up its slot, or stop waiting for one.
+        """
         staged = self.staged.run_slot_watches
         cached = self.cache.run_slot_watches
         if not staged and not cached:

@@ -171,8 +171,8 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("clock", "ok", "in sync with the broker")
     for finding in _check_configuration(info):
         yield finding
-    # Each check comes with the names to report as skipped. The template check has none, because it
-    # reports only problems.
+    # `names` are the findings to report as skipped if the broker refuses the check. The list is
+    # empty for the template check, which prints nothing unless it finds a problem.
     for names, check in (
         (["storage"], partial(_check_storage, info.now_at_ms)),
         (["workers", "attempts"], _check_queues),
@@ -204,8 +204,8 @@ def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding
     else:
         remedy = "Upgrade the older one to use all features."
         yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
-    # An older broker omits these reports without any error, so warn here. The run_times feature
-    # represents them, because it arrived in the same release.
+    # A broker before 0.7 silently lacks everything that `missing` lists. Test for the run_times
+    # feature to detect such a broker, because 0.7 added that feature too.
     if "run_times" not in info.features:
         missing = (
             "notices of failed backfills, metrics by job name, run IDs in the audit log, and reports of a run's time, "

@@ -40,7 +40,7 @@ class SlotLines:
             return
 
     async def _examine(self, template: str) -> AsyncIterator[Problem]:
-        """Yield a problem for runs that the limit does not count, for a long wait for slots, and for a deadlock."""
+        """Yield a template's problems: runs that its limit ignores, long waits and deadlocks."""
         response = await self._admin.get_flow_template(GetFlowTemplateRequest(name=template))
         runs = response.template.runs
         if runs.uncounted:
@@ -55,8 +55,8 @@ class SlotLines:
             return  # It has stopped waiting since the template was read.
         waited_ms = self._now_ms - oldest.wait.since_at_ms
         if runs.waiting >= _LONG_LINE or waited_ms >= _LONG_WAIT_MS:
-            # The broker examines only 1,000 unfinished runs, including those that hold slots, so
-            # more may wait.
+            # The message says "at least" because the broker examines only 1,000 unfinished runs, so
+            # `runs.waiting` can be too low.
             count = "1 run is" if runs.waiting == 1 else f"{runs.waiting:,} runs are"
             yield Problem(
                 f"{template}: at least {count} waiting for a slot, the oldest for {time_text.short(waited_ms)}",
@@ -92,7 +92,8 @@ class SlotLines:
                 for node in proto_values.walk(holder)
                 if flow_steps.awaits_slot(node.job)
             ]
-            # A loop's items can wait for each other's slots in turn, which is no cycle.
+            # Ignore waits for a slot that is held inside this same run. They occur when a loop's
+            # items take turns, which is not a deadlock.
             inside = {node.job.job_id for node in proto_values.walk(holder)}
             outside_holders = [
                 wait.holder_job_id for wait in waits if wait.holder_job_id not in inside

@@ -69,8 +69,8 @@ class Report:
     async def run(self, admin: Admin, request: Request, total: int) -> None:
         """Send the request until the broker has processed every matching job."""
         pages = ActionPages(request)
-        # A cancellation has no SKIPPED outcome. It skips only jobs whose workers were already asked
-        # to stop, so those count as signalled.
+        # The cancel action has no SKIPPED outcome. The broker skips a job only if its worker was
+        # already asked to stop, so count such jobs as "signalled" (asked to stop).
         skipped = SKIPPED if SKIPPED in self._outcomes else "signalled"
         with self.progress(total) as progress:
             while pages.more:

@@ -99,8 +99,8 @@ def _is_manifest_file(path: Path, data: bytes) -> bool:
     try:
         parsed = cronjob_files.parse(data, str(path), duplicates=[])
     except UsageError:
-        # A file that the plugin cannot parse may still hold resources, which must not be pruned
-        # silently.
+        # If the unparsable file looks like a manifest, keep it so that its error is reported.
+        # Skipping it would make Argo CD delete (prune) the resources that it defines.
         return b"apiVersion" in data and b"kind" in data
     return bool(parsed) and "kind" in parsed[0]
 

@@ -355,7 +355,10 @@ class Conversion:
 
 
 def common_differences(conversions: list[Conversion]) -> dict[str, str]:
-    """Return, by field, how any scheduler behaves differently from a CronJob, to report once for the whole import."""
+    """Return notes on how all schedulers differ from CronJobs, keyed by the CronJob field.
+
+    The notes are printed once for the whole import, instead of once per CronJob.
+    """
     if not conversions:
         return {}
     differences = dict(_COMMON_DIFFERENCES)

@@ -58,11 +58,11 @@ class LogPrinter:
         self.is_empty = True
 
     async def print_new_lines(self) -> None:
-        """Print the lines that the flow's jobs have logged since the last call, in the order in which they started."""
+        """Print the log lines that are new since the last call, job by job in starting order."""
         from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest
         from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 
-        # Unlike GetFlow, this returns every item of a large loop.
+        # Use ListJobs, because GetFlow leaves out some items of a large loop.
         request = ListJobsRequest(
             filter=JobFilter(flow_id=self._flow_id), oldest_first=True, skip_total=True
         )
@@ -81,8 +81,8 @@ class LogPrinter:
             # Leave out a parent that never ran itself, and failed only because a child did.
             jobs = [job for job in failures if job.attempt or job.job_id not in parents]
         else:
-            # Only jobs that have started have logs, apart from the root, which has the log of the
-            # run itself.
+            # A job has no log until it starts. The root is kept even if it never starts, because
+            # its log holds the messages about the run as a whole.
             jobs = [job for job in jobs if job.starts or job.job_id == self._flow_id]
         for job in sorted(jobs, key=lambda job: job.started_at_ms):
             # A retry changes the finish time, so a retried job is read again.

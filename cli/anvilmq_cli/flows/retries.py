@@ -74,8 +74,9 @@ async def retry(
             root = (await step_lookup.fetch(admin, flow_id)).root
             request = RetryJobRequest(job_id=step_lookup.named(root, first_step))
         request.reset_attempts = reset_attempts
-        # Raise if the retry needs files that earlier steps left in a workspace that is now deleted.
-        advice = "use --from"  # The error appends a step's name.
+        advice = "use --from"
+        # Refuse the retry if it needs files from a workspace that has been deleted. The error then
+        # gives `advice`, followed by the step to retry from.
         await lost_files.check(admin, request, retry_from=advice)
         if dry_run:
             _print_plan(cli, await retry_plans.fetch(admin, request), flow_id)
@@ -90,10 +91,10 @@ async def retry(
 
 
 def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
-    """Return the value of a repeatable option, or None if it is unset.
+    """Return the single value of an option, or None if it is unset.
 
-    Raises UsageError if it was given different values, because ignoring one of them would repeat or
-    lose work.
+    Raises UsageError if the option was repeated with different values, instead of silently using
+    only one of them.
     """
     if not given:
         return None
@@ -111,7 +112,8 @@ def _flow_request(
 
     request = RetryFlowRequest(flow_id=flow_id)
     retry_plans.set_done(request, done_steps)
-    # A request can carry only one result. This error text tells users how to supply several.
+    # A request can carry only one result, so both errors below explain how to give results to
+    # several steps with separate commands.
     remedy = (
         "pause the later steps' queues, because every result restarts those steps. Then mark the steps without "
         "--result, give each its result with a command of its own, and resume the queues"
@@ -185,9 +187,10 @@ def _print_warnings(
     *,
     is_applied: bool = True,
 ) -> None:
-    """Print a retry's side effects: templates that move to their current revision, and work that is not undone.
+    """Print the notes and warnings in a retry's response. `is_applied` is false for a dry run.
 
-    `is_applied` is false for a dry run. The broker's own warnings follow.
+    `pinned_templates` are the templates whose current revision the retried run switches to.
+    `later_steps` ran after the failure, and the retry does not undo them.
     """
     from anvilmq.tooling import job_reasons
 

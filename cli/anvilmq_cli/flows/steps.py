@@ -129,8 +129,8 @@ async def approve(
     # The broker treats an empty value as `true`.
     value = b"" if data is None else values.json_text("--data", data, cli.terminal)
     if if_started_at is not None:
-        # Only DecideApproval can check the start time. Otherwise a signal is sent, which older
-        # brokers also support.
+        # Only the DecideApproval call can check --if-started-at. Without that option, the code
+        # below approves by sending a signal, because older brokers lack DecideApproval.
         return await _decide(
             cli, flow_id, step, if_started_at, DecideApprovalRequest(approve_json=value.decode())
         )
@@ -166,8 +166,8 @@ async def reject(
     from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 
     if if_started_at is not None:
-        # Only DecideApproval can check the start time. Otherwise the job is cancelled, which older
-        # brokers also support.
+        # Only the DecideApproval call can check --if-started-at. Without that option, the code
+        # below rejects by cancelling the job, because older brokers lack DecideApproval.
         return await _decide(
             cli, flow_id, step, if_started_at, DecideApprovalRequest(reject_reason=reason)
         )
@@ -193,8 +193,8 @@ async def _decide(
 ) -> int:
     """Send the approval or rejection in `request`, and print the outcome.
 
-    The broker refuses it if the step has been retried since `started_at`. Without a `step`, it
-    applies to the only step that is waiting.
+    The broker refuses the decision if the step has been retried since `started_at`. If `step` is
+    None, the decision applies to the only step that is waiting.
     """
     from anvilmq_cli.input import step_lookup
 

@@ -87,8 +87,8 @@ def cancel(reason: str, *, force: bool = False) -> Action:
         )
         if response.signalled:
             return "signalled", 1  # The job is running, and its worker has been asked to stop.
-        # Older brokers do not set `ended_before`, but any other state also shows that the job had
-        # already finished.
+        # Older brokers do not set `ended_before`, so check the state too. A job that is not
+        # cancelled now must have completed or failed before the request.
         was_already_finished = response.ended_before or response.state != types.JOB_STATE_CANCELLED
         return "ended" if was_already_finished else "cancelled", 1
 
@@ -118,8 +118,9 @@ def retry(
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
         """Retry one job and pass on its warnings, and return its outcome and the number of jobs affected."""
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        # Raise if the retry needs files that earlier steps left in a workspace that is now deleted.
-        advice = "use `anvilmq flow retry --from` with the step"  # The error appends a step's name.
+        advice = "use `anvilmq flow retry --from` with the step"
+        # Refuse the retry if it needs files from a workspace that has been deleted. The error then
+        # gives `advice`, followed by the step to retry from.
         await lost_files.check(admin, request, retry_from=advice)
         response = await admin.retry_job(request)
         if response.pinned_templates:
@@ -172,8 +173,8 @@ def promote(*, include_sleeping: bool) -> Action:
         if not include_sleeping:
             wait = (await admin.get_job(GetJobRequest(job_id=job_id))).job.wait
             kinds = {checkpoint.kind for checkpoint in wait.checkpoints}
-            # A durable handler's backoff after a failed step may be cut short. Its other waits need
-            # the flag.
+            # A durable handler's job is also delayed while the handler sleeps or waits. Without
+            # --include-sleeping, promote it only if it is just waiting to retry a failed step.
             other_waits = kinds - {types.CHECKPOINT_KIND_STEP_FAILURE}
             if other_waits:
                 raise errors.JobStateConflict(
@@ -268,9 +269,11 @@ class ActionRunner:
     async def _preview_skips(self, request: FilterRequest, *, dry_run: bool) -> int | None:
         """Ask the broker which jobs a retry or redrive will skip, remember them, and warn the user.
 
-        It skips a job if its handler ran steps after the failure, such as a rollback (compensated),
-        or if its workflow has continued without it (handled). If the broker cannot give a preview,
-        this turns off `request.skip_compensated`.
+        The broker skips two kinds of job. A "compensated" job ran steps after its failure, such as
+        a rollback. A "handled" job belongs to a workflow that has continued without it.
+
+        If the broker is too old for a preview, or the token is not allowed one, no jobs are skipped
+        and `request.skip_compensated` is turned off.
 
         Returns:
             The number of matching jobs. It is None if there was no preview, or if the output lists
@@ -304,13 +307,15 @@ class ActionRunner:
     async def _count_on_broker(self, request: FilterRequest) -> int | None:
         """Return the number of matches, or None if the jobs must be processed one by one."""
         if isinstance(request, RedriveJobsRequest) and request.failed_in:
-            # ListJobs cannot filter by `failed_in`, so processing one by one is not an option.
+            # Only the broker can apply `failed_in`, because ListJobs has no such filter. Never fall
+            # back to processing these jobs one by one.
             return await count_matches(self._cli, self._admin, request)
         if self._cli.printer.format is Format.NAME:
             return None  # This format prints each job's ID.
         is_unforced_delete = isinstance(request, DeleteJobsRequest) and not request.force
         if is_unforced_delete and types.JOB_STATE_ACTIVE in request.filter.states:
-            # The broker would reject this filter, but the command must report the jobs as skipped.
+            # Deleting active jobs needs --force, so the broker would reject the whole request.
+            # Process the jobs one by one, so that each active job is reported as skipped.
             return None
         try:
             return await count_matches(self._cli, self._admin, request)

@@ -65,8 +65,8 @@ class DevManifests:
             bundle = plans.read(paths, cli.terminal)
             all_steps = steps.list_all(bundle)
             self._plan = plans.build(bundle, all_steps, flags)
-        # Worker steps have no pod or HTTP request, so the user's own worker runs them unless --stub
-        # fakes their results.
+        # A worker step is one that the user's own worker runs, rather than a pod or an HTTP
+        # request. Find the worker steps whose results --stub fakes.
         self._stubbed_worker_steps = [
             step for step in self._plan.worker_steps if self._plan.stubs.matches_all_jobs(step)
         ]
@@ -94,11 +94,12 @@ class DevManifests:
         plan = self._plan
         state_path = directory / _STATE_FILE
         state = _load(state_path)
-        # With a store ID, the runs' workspace volumes are kept for the next start.
+        # Passing a store ID makes `open_node` keep the runs' workspace volumes, so that the next
+        # `anvilmq dev` with the same data can use them.
         store_id = state.store_id if is_persistent else None
         async with contextlib.AsyncExitStack() as stack:
             admin = await stack.enter_async_context(open_admin(Connection(url=address)))
-            # The node runs pods on the local container engine. It is None if no pod needs to run.
+            # `node` runs pods in Docker or Podman. It is None if no pod needs to run.
             node = await stack.enter_async_context(session.open_node(cli, plan, admin, store_id))
             with plans.as_usage_error():
                 await self._apply(admin, state, state_path)
@@ -169,7 +170,7 @@ class DevManifests:
         from anvilmq.local.engine import connection
 
         while True:
-            # The next sweep repeats whatever fails.
+            # Ignore errors, because the next sweep tries again.
             with contextlib.suppress(errors.AnvilError, *connection.ERRORS):
                 await node.workspaces.remove_expired(self._cli.now_ms())
             await asyncio.sleep(_SWEEP_S)

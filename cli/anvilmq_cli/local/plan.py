@@ -73,8 +73,8 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
         for name in names:
             data = files.read(flag="", path=name, terminal=terminal)
             bundle.add(data, files.display_name(name))
-            # kubectl reads an unquoted y or n as a boolean, so the cluster would see another value
-            # than a local run.
+            # Warn about an unquoted y or n. A local run reads it as a string, but kubectl would
+            # read it as a boolean.
             documents.warn_of_booleans(
                 yaml_loader.lines_with_booleans(data), files.display_name(name), terminal
             )

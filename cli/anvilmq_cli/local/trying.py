@@ -106,7 +106,7 @@ async def run(cli: Cli, request: Request, flags: LocalFlags) -> int:
                     job_id = await _start(admin, start_request)
                     logs = OtherLogs(cli, admin, job_id, printer)
                     job = await _follow(cli, admin, job_id, logs, approver, interrupts)
-                # There is no job if a second signal ended the wait.
+                # `job` is None if a second Ctrl-C ended the wait.
                 if job is not None:
                     await _print_steps(cli, admin, job)
                 if node is not None:
@@ -133,7 +133,8 @@ def _check_workers(plan: Plan, app: Anvil | None) -> None:
     _check_steps_have_handlers(plan, app)
     if app is None:
         return
-    # A stub replaces one of the app's handlers entirely, so it must cover all the handler's jobs.
+    # Several steps can share one of the app's handlers. Stubbing one step replaces that handler,
+    # which leaves nothing to run the other steps. They must therefore be stubbed too.
     try:
         routing.check_shared_handlers(app, plan.steps, plan.stubs)
     except ValueError as error:
@@ -252,12 +253,12 @@ async def _follow(
 ) -> types_pb2.Job | None:
     """Print the run's logs and decide its approvals until it finishes, and return its root job.
 
-    The first signal cancels the run, which can still clean up. A second signal ends the wait, and
-    returns None.
+    The first Ctrl-C cancels the run, and the wait continues while the run cleans up. After a second
+    Ctrl-C, stop waiting and return None.
     """
 
     async def cancel_when_interrupted() -> None:
-        """Cancel the run on the first signal, and return on the second."""
+        """Cancel the run on the first Ctrl-C, and return on the second."""
         await interrupts.first.wait()
         cli.terminal.note("cancelling the run; press Ctrl-C again to stop without its clean-up")
         with contextlib.suppress(errors.CallError):  # The run may have just finished.

@@ -98,8 +98,8 @@ def _position_before(cache: Cache, db: Database, number: int | None) -> Position
 def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[EventRecord], Position]:
     """Return the next events that match by queue, kind and job, and where the scan stopped.
 
-    The log has one row per commit. A row holds runs, which are consecutive events that differ only
-    in their job.
+    The log has one row per commit. To save space, a row packs consecutive events that differ only
+    in their job into one `Run`, which is unrelated to the run of a flow.
     """
     records: list[EventRecord] = []
     position = after
@@ -114,7 +114,9 @@ def _scan(db: Database, after: Position, wanted: EventFilter) -> tuple[list[Even
         for run in unpack_runs(body):
             can_match = may_match(run, wanted)
             job_values = run.jobs  # A flat list with three values per event.
-            run.jobs = []  # Every record carries the run as its details, but not its other jobs.
+            # Each record below uses `run` as its details, and must not include the other events'
+            # jobs.
+            run.jobs = []
             run_end = run_start + len(job_values) // 3
             if can_match:
                 for number in range(max(run_start, lowest), min(run_end, highest + 1)):
@@ -165,7 +167,8 @@ def _add_payload(db: Database, record: EventRecord) -> None:
     if not job:
         return
     if details.kind == Kind.COMPLETED:
-        # The time identifies this completion, because the job may have been retried since.
+        # Look the result up by completion time too. The job may have been retried since this event,
+        # and a later result must not be attached to it.
         completed_ms = record.position.at_ms
         rows = db.run("result_of_completion", job.number, completed_ms)
         if not rows:

@@ -25,8 +25,8 @@ Rows = list[tuple[object, ...]]
 def export(cache: Cache, db: Database) -> dict[str, Rows]:
     """Return the rows of every table."""
     numbers = [number for (number,) in db.run("export_jobs")]
-    # The latest response to each producer. Newer ones in `cache.unfolded` have not been written to
-    # this table yet.
+    # The saved response to each producer's latest request. `cache.unfolded` holds newer responses
+    # that are not in this table yet, so they override these rows below.
     responses = {producer_id: Response(*rest) for producer_id, *rest in db.run("export_producers")}
     return {
         "jobs": _jobs(cache, db, numbers),

@@ -74,7 +74,9 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     if job.flow is None:
         return rejections.flow_not_found(query.ref)
     root = records.find_job(cache, db, job.flow) if query.from_root else None
-    top = root or job  # There is no root unless the query asks for it and retention has kept it.
+    # Start from the job itself if the query did not ask for the root, or if retention has deleted
+    # the root.
+    top = root or job
     source = RunSource()  # The run's template, parameters and time.
     if query.include_source:
         source = _run_source(cache, db, job.flow, job.queue, query.allowed)
@@ -120,12 +122,12 @@ def _detailed_tree(
 
 
 def _subtree(cache: Cache, db: Database, query: GetFlow, top: int) -> FlowTree:
-    """Read a job's descendants level by level, so that the cost does not depend on the rest of its flow."""
+    """Read a job's descendants level by level, without reading the rest of its flow."""
     children: dict[int, list[tuple[int, str]]] = {}
     numbers = [top]
     level = [top]
-    # `depth` counts the top job, so the last round reads one level too many. That shows which nodes
-    # have hidden children.
+    # `depth` includes the top job, so the last iteration reads one level more than is returned.
+    # That extra level shows which of the deepest returned nodes have children.
     for _ in range(query.depth):
         for child, parent, queue_id in sorted(db.run_each("subtree_edges", level)):
             children.setdefault(parent, []).append((child, cache.queue_names[queue_id]))
@@ -147,14 +149,16 @@ def _run_source(
 ) -> RunSource:
     """Return the template, parameters and time that a run started with.
 
-    The result is empty if the flow has no template, or unless the caller may access every queue of
-    the flow and of its template, because the parameters can reach any of them.
+    The result is empty if the flow has no template. It is also empty if the caller lacks access to
+    any queue of the flow or its template, because the parameters may hold data for that queue's
+    jobs.
     """
     rows = db.run("flow_source", root.number)
     if not rows:
         return RunSource()
     name, *details = rows[0]
-    # `allowed` is None if the caller may access all queues, so the flow's need not be listed.
+    # `allowed` is None if the caller may access all queues. The flow's queues then need no check,
+    # so skip the query that lists them.
     edges = db.run("flow_edges", root.number) if allowed is not None else []
     queues = {queue, *(cache.queue_names[queue_id] for _, _, queue_id in edges)}
     if queue_scope.check_queues(sorted(queues), allowed) is not None:

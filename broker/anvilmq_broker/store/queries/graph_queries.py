@@ -25,9 +25,10 @@ ITEM_BYTES: Final = 200
 
 
 def explain(db: Database, job: Job) -> Wait | None:
-    """Return what a node that its graph has not yet released or completed is waiting for.
+    """Return the reason why a node of a graph is waiting, such as unfinished steps or an approval.
 
-    Return None for a loop that is waiting for its items, as any parent waits for its children.
+    Return None for a loop that is waiting for its items, because that is an ordinary wait of a
+    parent for its children.
     """
     rows = db.run("graph_step_info", job.number)
     if not rows:
@@ -35,7 +36,8 @@ def explain(db: Database, job: Job) -> Wait | None:
         return Wait(WaitReason.PARALLELISM, since_at_ms=job.created_ms)
     name, encoded_info = rows[0]
     info = graph_rows.decode_info(encoded_info)
-    # A nested template without a step name is a loop's item too, unless a handler called it.
+    # A loop can also run a template for each item. Such an item has a step row, but no name. A
+    # template that a handler called has no name either, so `job.called` rules that out.
     is_template_item = info.kind is StepKind.TEMPLATE and not name and not job.called
     if is_template_item and not job.started_at_ms:
         return Wait(WaitReason.PARALLELISM, since_at_ms=job.created_ms)
@@ -84,7 +86,8 @@ def _prerequisites(db: Database, job: Job, *, is_cleanup: bool) -> list[Outcome]
 def _wait_for_steps(db: Database, job: Job, steps: list[Outcome]) -> Wait:
     """Describe a node's wait for the unfinished steps among `steps`.
 
-    The wait has a deadline only for a jobless node, which is one that no worker runs.
+    The node's expiry time is reported as the wait's deadline only if the node is jobless, which
+    means that no worker runs it.
     """
     unfinished = [step for step in steps if step.unfinished]
     first_unfinished = None
@@ -102,7 +105,7 @@ def _wait_for_steps(db: Database, job: Job, steps: list[Outcome]) -> Wait:
 
 
 def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None) -> Wait | None:
-    """Describe the wait for a concurrency slot that is holding a node back, or return None if there is none.
+    """Describe the wait for a concurrency slot that holds a node back, or return None.
 
     The node itself or a graph around it may be waiting. If several are, the outermost is described.
     """

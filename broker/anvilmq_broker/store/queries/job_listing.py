@@ -237,8 +237,8 @@ def _known_total(cache: Cache, job_filter: JobFilter) -> int | None:
     by_state = JobFilter(queue=job_filter.queue, states=job_filter.states)
     if job_filter != by_state:
         return None
-    # A delayed job that is due is reported as waiting, so the counts are only exact for both states
-    # together.
+    # A delayed job that is due is listed as waiting, but is still counted as delayed. The counts
+    # are therefore wrong for a filter that has only one of these two states.
     if (State.WAITING in job_filter.states) != (State.DELAYED in job_filter.states):
         return None
     return sum(

@@ -61,18 +61,20 @@ def check_template(db: Database, name: str, allowed: list[str] | None) -> Reject
 def check_template_users(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
     """Reject a change to a template if anything that refers to it uses an unauthorized queue.
 
-    The template's schedulers are always checked. If the template or one nested in it has been
-    deleted, its own queues are no longer all known. The templates that run it and their schedulers
-    are then checked too. So are its runs, if the template itself is the deleted one.
+    The schedulers that run the template are always checked. The other checks stop another team from
+    taking over the name of a deleted template that is still in use.
     """
     if allowed is None:
         return None
     stored = template_rows.find(db, name)
     outer_templates: list[Template] = []
+    # If this template or one nested in it is missing, its queues are not all known. Check the
+    # templates that run it, and their schedulers, as well.
     if stored is None or _has_missing_nested_template(db, stored):
         outer_templates = template_rows.nesting(db, name)
     queues = {queue for outer in outer_templates for queue in outer.spec.queues}
     if stored is None:
+        # Unfinished runs that refer to this name would use the new template.
         run_rows = db.run("queues_of_template_runs", name, _MAX_CHECKED_RUNS)
         queues.update(queue for (queue,) in run_rows)
     for template_name in (name, *(outer.name for outer in outer_templates)):

@@ -70,10 +70,10 @@ class RunCounts(NamedTuple):
 def render(
     db: Database, spec: TemplateSpec, runs: Sequence[int]
 ) -> dict[int, RunLimit | Rejection]:
-    """Return the concurrency limit that each run would get from this spec, by job number. The spec must have one.
+    """Return the concurrency limit that each run would get from `spec`, by job number.
 
-    The limit's key can refer to a run's parameters and time. A run for which it cannot be rendered
-    gets a rejection.
+    `spec.concurrency` must be set. Its key can refer to a run's parameters and time. If the key
+    cannot be rendered for a run, that run gets a rejection instead.
     """
     limit = spec.concurrency
     assert limit is not None
@@ -108,10 +108,11 @@ def _zone_of(db: Database, scheduler: str) -> str:
 
 
 def count_runs(db: Database, stored: template.Template) -> RunCounts:
-    """Count a template's unfinished runs that are outside its current limit, and those that are waiting for a slot.
+    """Count the runs that a template's concurrency limit misses, and those that wait for a slot.
 
-    A run is outside the limit unless it holds or awaits the slot that it would get now. Up to 1,000
-    runs are examined.
+    The limit misses a run that started before the limit was added or its key was changed. Such a
+    run has no slot, or has a different slot from the one that the current spec gives it. Up to
+    1,000 unfinished runs are examined.
     """
     runs = _unfinished_runs(db, stored.name)
     if not runs:
@@ -132,7 +133,7 @@ def count_runs(db: Database, stored: template.Template) -> RunCounts:
 
 
 def _unfinished_runs(db: Database, name: str) -> list[int]:
-    """Return the job numbers of up to 1,000 unfinished runs of a template, including those nested in other flows."""
+    """Return the job numbers of up to 1,000 unfinished runs of a template, even nested ones."""
     runs = []
     outer_flows = set()
     for number, flow, root_template in db.run("template_users", name, _MAX_RUNS):

@@ -17,10 +17,10 @@ _MAX_MESSAGE: Final = 256
 
 
 def record(db: Database, finished: list[Job]) -> None:
-    """Update each scheduler's last result, last success and consecutive failures from its finished runs.
+    """Update each scheduler's last result, last success and count of consecutive failures.
 
-    `finished` must be in the order in which the jobs finished. Jobs without a scheduler or below a
-    root are ignored.
+    `finished` must be in the order in which the jobs finished. Only a scheduler's single jobs and
+    the roots of its flows count as runs, so other jobs are ignored.
     """
     # By scheduler number: the last state, its message, the time of the last success, and the
     # failures since then.
@@ -96,8 +96,8 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     waiting: defaultdict[str, set[str]] = defaultdict(set)
     for name, queue in db.run_rows("last_run_waiting_queues", rows, now_ms, _MAX_NODES):
         waiting[name].add(queue)
-    # Loop items and other children of steps are created later, so the first query does not find
-    # them.
+    # The query above finds only the jobs that were created with the run. Loop items and other
+    # children of steps are created later, so they need a second query.
     for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
         if queue is not None:
             waiting[name].add(queue)

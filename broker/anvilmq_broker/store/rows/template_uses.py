@@ -78,13 +78,13 @@ def describe(db: Database, stored: template.Template) -> TemplateRecord:
         for revision, count in counts.items()
         if revision not in ("", stored.revision)
     }
-    # Count the runs that wait for a slot, and the `uncounted` ones, which are outside the current
-    # concurrency limit.
+    # Count the runs that wait for a slot, and the `uncounted` runs, which the current concurrency
+    # limit ignores because they started before it was set.
     limited = (
         run_limits.count_runs(db, stored) if stored.spec.concurrency else run_limits.RunCounts()
     )
-    # If a Kubernetes resource manages the template, each revision ends with a hash of that
-    # resource's spec. Other revisions give "", which is dropped.
+    # If a Kubernetes resource manages the template, a revision's name ends with a hash of that
+    # resource's spec. `_spec_hash` returns "" for a revision without a hash.
     old_spec_hashes = sorted(set(map(_spec_hash, old)) - {""})
     runs = TemplateRuns(
         unpinned=counts[""],

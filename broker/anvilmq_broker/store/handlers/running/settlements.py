@@ -170,9 +170,9 @@ def _settle_one(
             # saved failures.
             failures.discard(tx, change.job, item.discarded_failures)
         if job.durable and (item.discards_path or item.outcome == SettleOutcome.AWAIT_CHILDREN):
-            # The next run may take another path through the handler, so it need not reach the steps
-            # that this attempt saved. If the job only awaits children, that applies to all of its
-            # saved steps.
+            # A durable handler normally has to reach its saved steps again when it replays. The
+            # next run may take another path, so lift that requirement from the steps saved since
+            # `since_ms`. A `since_ms` of 0 covers all of the job's steps.
             since_ms = job.started_at_ms if item.discards_path else 0
             failures.discard_path(tx, job, since_ms)
         if job.durable and change.job.state == State.COMPLETED:

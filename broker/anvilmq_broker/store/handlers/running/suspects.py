@@ -93,9 +93,7 @@ def heads_without_suspects(
 ) -> list[DeliveryRow]:
     """Return the first due jobs that are not suspects, at the next priority after `above`.
 
-    Stalled jobs are requeued at the front, where each new job goes ahead of all the others. Once a
-    scan has found only suspects there, later scans can therefore stop at the position where it
-    began.
+    The front of the queue, where stalled jobs are requeued, is read before the other due jobs.
     """
     first = ready_queue.next_priority_head(tx.db, queue.id, above)
     if first is None:
@@ -105,6 +103,9 @@ def heads_without_suspects(
         "unsuspected_front_jobs", *key, staged.suspects_from.get(key, schema.MAX_JOB_NUMBER), limit
     )
     if not rows:
+        # Every job now at the front is a suspect. Record where these jobs begin, so that later
+        # calls need not scan them again. Any job that is moved to the front later goes ahead of
+        # this position, so it is still found.
         staged.suspects_from = {**staged.suspects_from, key: staged.next_front + 1}
     rows += tx.db.run("unsuspected_due_jobs", *key, tx.now_ms, limit - len(rows))
     return ready_queue.load(tx.db, [number for (number,) in rows])

@@ -66,7 +66,8 @@ def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
 def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
     """Delete a scheduler, and report whether it was deleted.
 
-    Its jobs remain. Runs that were kept by its history limits get their queue's retention instead.
+    Its jobs remain. The scheduler's history limits no longer decide when its runs are removed, so
+    their queue's retention applies instead.
     """
     rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
     if rejection is not None:
@@ -86,7 +87,8 @@ def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
         # The resource that the request names does not own this scheduler, so leave it alone.
         return Applied(DeletedScheduler(False), [])
     effect = remove(tx, stored)
-    # Switch to the queue's retention, first for unfinished flows and then for finished runs.
+    # Apply the queue's retention to the unfinished flows, and then to one page of the finished
+    # runs. Later transactions handle any further pages.
     if stored.definition.spec.flow is not None:
         tx.db.run("release_open_runs", stored.number)
     run_history.release_page(tx)

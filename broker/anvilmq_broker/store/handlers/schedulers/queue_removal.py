@@ -21,9 +21,9 @@ MAX_SCHEDULERS: Final = 250
 
 
 def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
-    """Run one batch of any bulk action, and delete the queue's schedulers if the command asks to.
+    """Run a batch of a bulk action. With `remove_schedulers`, also delete the queue's schedulers.
 
-    Such a command is rejected if a Kubernetes resource owns one of those schedulers.
+    A command with `remove_schedulers` is rejected if a Kubernetes resource owns any of them.
     """
     if not command.remove_schedulers or command.dry_run:
         return bulk_actions.run_batch(tx, command)
@@ -55,7 +55,8 @@ def _run_batch_and_delete_schedulers(tx: Transaction, command: BulkBatch) -> App
     ]
     has_more_schedulers = len(rows) > MAX_SCHEDULERS
     if has_more_schedulers and outcome.next is None:
-        # Ask for another batch, to delete the remaining schedulers.
+        # The jobs are all deleted, but schedulers remain. Return a cursor, so that the caller sends
+        # another batch.
         cursor = BulkCursor(
             after=0, last=schema.MAX_JOB_NUMBER, started_ms=tx.now_ms, verified=True
         )

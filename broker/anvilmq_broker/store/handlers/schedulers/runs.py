@@ -85,11 +85,13 @@ class RunStarter:
     def start(self, runs: Sequence[Run]) -> dict[int, Outcome]:
         """Start runs in order, and return each one's job or rejection by its job number.
 
-        A pass starts a batch of runs, after cancelling the earlier runs that they replace. If such
-        a replacement is rejected, the earlier run must keep running. The pass is then undone and
-        repeated with half as many runs, until the rejected run is alone in its batch.
+        A pass cancels the earlier runs that a batch of new runs replaces, and then starts the
+        batch. If a new run is rejected, the run that it would replace must not stay cancelled. The
+        whole pass is therefore undone, and retried with half the batch until the rejected run is
+        alone.
 
-        Once no passes are left, the remaining replacements do not start and have no outcome.
+        The number of passes is limited. Once they are used up, the remaining runs that would
+        replace others do not start, and are left out of the result.
         """
         outcomes: dict[int, Outcome] = {}  # `_run_pass` adds to this when it succeeds.
         batch_size = len(runs)
@@ -161,15 +163,18 @@ class RunStarter:
         return None
 
     def _create(self, writer: JobWriter, run: Run, effects: list[Effect]) -> JobRef:
-        """Buffer the job or flow of one rendered run, append to `effects`, and return the job or the flow's root."""
+        """Buffer the job or flow of one rendered run, and return the job or the flow's root.
+
+        The run's effects are appended to `effects`.
+        """
         tx = self._tx
         definition = run.scheduler.definition
         # The run's job number was chosen in advance, so skip any earlier numbers that were left
         # unused.
         if unused := run.number - tx.staged.next_number:
             tx.skip_numbers(unused)
-        # A backfill has only its scheduler's name, so that it does not count as one of that
-        # scheduler's regular runs.
+        # A backfill is a manual run for a past tick. It gets NO_SCHEDULER in place of the
+        # scheduler's number, so that it does not count as one of the scheduler's regular runs.
         origin = Origin(
             NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick
         )
@@ -180,8 +185,8 @@ class RunStarter:
         stored = self._inputs.find_template(target.template)
         run_info = self._run_info(definition, run.tick, run.number)
         parameters = template.target_parameters(target, run_info)
-        # The result is JSON text or a rejection, and a rejection would already have stopped the run
-        # from being rendered.
+        # `target_parameters` can also return a rejection, but not here, because the same parameters
+        # were accepted when the run was rendered.
         assert isinstance(parameters, str), "the run was rendered from these parameters"
         root = flows.create(tx, writer, run.nodes, effects, origin, stored, parameters, run_info)
         return JobRef(root, tx.now_ms)
@@ -197,7 +202,8 @@ class RunStarter:
         # An unfinished job with a cancellation cause shows that its run is already stopping.
         # Cancelling that run again would also cancel the jobs that it started to undo its work.
         stopping_roots = {_root(job) for job in jobs if not job.terminal and job.caused_by}
-        # The cause is normally the replacement. It has no ID yet, so each job names its own run.
+        # A cancelled job normally records the replacing run as its cause. That run does not exist
+        # yet, so record the root of the job's own run instead.
         causes = {job.number: _root(job) for job in jobs if _root(job) not in stopping_roots}
         to_cancel = [job for job in jobs if job.number in causes]
         _, _, effects = cancellations.cancel_all(self._tx, to_cancel, causes=causes)

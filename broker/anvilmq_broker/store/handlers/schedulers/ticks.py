@@ -219,8 +219,8 @@ class _Firing:
         """Return whether a scheduler's next tick must be left for a later command."""
         if progress.is_deferred or progress.waits_for:
             return True  # It waits for an unfinished run, a template's rendering or a bulk add.
-        # Both the jobs that a command creates and its passes (batches of runs) are limited. A
-        # scheduler with only one small job due is exempt from the first limit.
+        # A command stops once it has created MAX_WORK jobs or used up its passes (batches of runs).
+        # A cheap scheduler, which has only one small job due, may exceed MAX_WORK.
         is_over_budget = self._work >= MAX_WORK and not progress.is_cheap
         return is_over_budget or not self._starter.passes_left
 
@@ -233,7 +233,8 @@ class _Firing:
         in `progress` and return None.
         """
         definition = progress.stored.definition
-        # `_rejection` is set if an earlier try at this command raised an unexpected error.
+        # If firing has already raised an unexpected error, this command is being repeated with
+        # `_rejection` set, so that the tick is skipped instead of rendered again.
         rendered = self._rejection or self._starter.render(
             self._with_expiry(definition, tick), tick, job_number
         )
@@ -386,8 +387,9 @@ def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
 def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenRun]]:
     """Return, by scheduler number, the unfinished jobs that a new run may overlap with.
 
-    Under the Forbid and Replace policies, every unfinished job counts. Under Coalesce, or Allow
-    with `latest_waits`, only unstarted jobs count. Under plain Allow, none do.
+    The scheduler's concurrency policy decides which jobs are returned. Forbid and Replace need
+    every unfinished job. Coalesce needs only the unstarted jobs, and so does Allow if the scheduler
+    has `latest_waits`. Otherwise, Allow ignores earlier runs.
     """
     specs = {stored.number: stored.definition.spec for stored in due}
     scheduler_numbers = [
@@ -409,11 +411,17 @@ def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenR
 
 
 def _find_stranded(tx: Transaction, numbers: list[int]) -> set[int]:
-    """Find the schedulers that are blocked only by unstarted jobs in queues that they no longer use (rule 6.6)."""
+    """Return the schedulers whose previous run is stuck in queues that they no longer use.
+
+    A run is stuck if all of its pending jobs are in such queues and have never started, as after a
+    misspelled queue name is corrected. The caller replaces the run, so that it does not block the
+    schedule forever (rule 6.6).
+    """
     stranded, progressing = set[int](), set[int]()
     rows = tx.db.run_rows("open_run_queues", _as_rows(numbers))
     for number, current_queues, queue_id, starts, merged in rows:
-        # A child that was merged into the flow can use a queue that the template never had.
+        # `merged` marks a job that was added to its flow later, or a step of a nested template.
+        # Such a job may rightly use a queue outside `current_queues`, so it is not stuck.
         if (
             starts
             or merged
