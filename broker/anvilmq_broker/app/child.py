@@ -71,11 +71,14 @@ class Child:
     async def spawn(
         cls, start: control.Start, changed: Callable[[], None], valid_files: dict[str, Contents]
     ) -> Child:
-        """Start a new interpreter for the child. `changed` is called whenever it reports its readiness or role.
+        """Start an engine or gateway in a new Python process.
 
-        `valid_files` holds the last valid version of each reloaded file. A gateway receives it and
-        updates it. The settings can contain secrets, so they are sent over a socket rather than on
-        the command line.
+        `changed` is called whenever the child reports its readiness or role. The settings can
+        contain secrets, so they are sent over a socket rather than on the command line.
+
+        `valid_files` has the last valid contents of the token and certificate files. A gateway
+        falls back on them if the files on disk are invalid. The dictionary is updated whenever a
+        gateway loads a newer version.
         """
         parent_socket, child_socket = socket.socketpair()
         try:

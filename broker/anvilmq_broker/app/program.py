@@ -35,9 +35,9 @@ def run() -> int:
     logs.configure(settings, "supervisor")
     for text in app_settings.warnings(settings):
         structlog.get_logger("anvilmq.app").warning("settings_warning", text=text)
+    runtime_dirs = app_settings.runtime_dirs()
     # On Kubernetes, exit instead of waiting for disk space. The reason then appears in the Broker
     # resource's status, and the kubelet restarts the container.
-    runtime_dirs = app_settings.runtime_dirs()
     is_on_kubernetes = bool(settings.namespace) and TERMINATION_LOG.exists()
     supervisor = Supervisor(settings, runtime_dirs, waits_for_space=not is_on_kubernetes)
     try:

@@ -29,12 +29,11 @@ def create_backup(
     scheduled: bool = False,
     on_progress: OnProgress = ignore,
 ) -> Manifest:
-    """Back up a database, which may be in use, to a directory or S3 prefix. Raise BackupError on failure.
+    """Back up a database, which may be in use, to a directory or S3 prefix.
 
-    `store_id` identifies the database. Backups are ordered by a sequence number, and
-    `last_sequence` is that of the last backup that this data directory knows of. If the location
-    has a later backup of the same database, the directory is a copy or was rolled back, so the new
-    backup gets a new `store_id`.
+    `store_id` identifies the database, so that retention deletes only that database's backups.
+    `last_sequence` is the sequence number of the last backup made from `data_dir`. Raises
+    BackupError on failure.
     """
     with (
         reporting(f"back up to {url}"),
@@ -51,6 +50,8 @@ def create_backup(
             for backup in existing
             if backup.manifest and backup.manifest.store_id == store_id
         ]
+        # If this database has a later backup than `data_dir` knows of, `data_dir` is a copy or was
+        # rolled back. Treat it as a new database, so that retention keeps the original's backups.
         if last_sequence is not None and max(sequences_of_database, default=0) > last_sequence:
             store_id = history.new_id()
         database = staging / f"{name}.db"
@@ -87,7 +88,7 @@ def staging_path(data_dir: Path, url: str) -> Path:
     """Return the directory in which a backup is written and checked before it is published."""
     if "://" in url:
         return data_dir / volume.STAGING
-    # Several brokers may share the directory.
+    # Several brokers may back up to the same directory, so each gets its own subdirectory.
     identity = repr((socket.gethostname(), data_dir.resolve()))
     broker = hashlib.sha256(identity.encode()).hexdigest()[:16]
     return Path(url) / f".{broker}.tmp"

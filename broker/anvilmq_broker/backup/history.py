@@ -35,10 +35,10 @@ def after(manifest: Manifest) -> History:
 
 
 def load(data_dir: Path) -> History:
-    """Read the record of the last backup.
+    """Read the record of the last backup, or start a new one if it is missing or unreadable.
 
-    If there is none, the database gets a new ID. Earlier backups have a different ID, so retention
-    never deletes them.
+    A new record gives the database a new ID. Retention deletes only backups with the current ID, so
+    it keeps any backups that were made before the record was lost.
     """
     try:
         history = msgspec.json.decode((data_dir / _FILE).read_bytes(), type=History)

@@ -109,10 +109,11 @@ class LostFlow(msgspec.Struct, frozen=True, rename="camel"):
 
 
 def check_values(db: SqliteDatabase) -> None:
-    """Mark the jobs whose JSON was overwritten as lost. Put those with other invalid JSON in the table `suspect`.
+    """Look for damage inside stored JSON values, which SQLite itself cannot detect.
 
-    SQLite cannot detect damage inside a value. The broker accepts invalid JSON, so that alone does
-    not prove damage.
+    If a value starts as JSON and turns into binary data, it was overwritten, and its job goes into
+    `lost`. Other invalid JSON may be what the client sent, because the broker accepts it. Such a
+    job is kept, and goes into the table `suspect` so that it can be reported.
     """
     db.execute("CREATE TEMP TABLE suspect (id INTEGER PRIMARY KEY)")
     for table, column in (("job_bodies", "data"), ("results", "data"), ("checkpoints", "value")):

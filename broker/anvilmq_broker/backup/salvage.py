@@ -170,7 +170,8 @@ def _copy_tables(
     try:
         run("ATTACH ? AS damaged", (f"{source.absolute().as_uri()}?mode=ro",))
     except StoreError as error:
-        # SQLite reports a denied file and a damaged schema in the same words.
+        # SQLite gives the same error for a file that it may not read as for a damaged schema. Open
+        # the file here, so that a permission problem raises OSError instead of Corrupt.
         source.open("rb").close()
         raise Corrupt("its schema is unreadable") from error
     ((version,),) = run("PRAGMA damaged.user_version")

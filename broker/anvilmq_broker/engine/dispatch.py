@@ -181,7 +181,8 @@ class Dispatcher:
             or (pool := self._next_pool(state)) is None
         ):
             return None
-        # If any queue has jobs, one that was served less recently may be entitled to this slot.
+        # Do not let the new job overtake another of this pool's queues that has ready jobs and was
+        # served less recently. The first test skips the search if no queue has jobs.
         if (self._ready or self._later) and any(
             self._goes_before(other, state) for other in pool.queue_states
         ):
@@ -365,11 +366,11 @@ class Dispatcher:
         return None
 
     def _serve(self, state: QueueState, pool: Pool) -> None:
-        """Consume one credit and move the pool to the back of the round-robin order.
+        """Consume one credit, and usually move the pool to the back of the round-robin order.
 
-        A pool with more credit than slots is prefetching short jobs, so it stays in front for one
-        job per slot. Otherwise each job would be sent in its own frame, which costs more than
-        running it.
+        The exception is a pool with more credit than slots, which is prefetching short jobs. It
+        stays in front until it has received one job per slot, so that those jobs share one network
+        message. A message for each job would cost more than running the job.
         """
         self._sequence += 1
         state.served = self._sequence

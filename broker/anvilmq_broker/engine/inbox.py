@@ -140,8 +140,8 @@ class Inbox:
                 size += len(message.items)
             elif isinstance(message, AddFlows):
                 others.append(Item(peer, call, message))
-                # An expensive command is set aside, so it must not stop the frames behind it from
-                # being read.
+                # Count an expensive command as 1, because the loop sets it aside for later. Its
+                # full size would end the chunk and delay the frames behind it.
                 size += 1 if costs.is_expensive(message) else costs.node_count(message)
             elif isinstance(message, Report):
                 reports.append(Item(peer, call, message))

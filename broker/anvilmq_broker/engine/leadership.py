@@ -79,10 +79,10 @@ class Leadership:
         """Wait for the database, wait to be elected, and start the store.
 
         Args:
-            lock_wait_ms: How long a broker without link certificates waits for another broker to
-                stop.
-            always_check: Whether to recompute the counters, and to check the invariants even on a
-                takeover. This scans tables.
+            lock_wait_ms: How long a standalone broker waits for the database's current leader to
+                stop, before it gives up. A replica waits indefinitely as a standby.
+            always_check: Whether to recompute the counters and check the stored data, which scans
+                tables. By default, the data is checked only if there was no earlier leader.
 
         Raises:
             StartupError: The database cannot be used, and waiting would not help.

@@ -369,7 +369,7 @@ class Engine:
         `yield` measures that chunk.
         """
         if self._postponed is not None:
-            # Commands whose write was postponed take the place of pruning.
+            # An earlier batch could not be written. Retry its commands first, and skip pruning.
             yield self._resume(iteration, self._postponed)
         elif prune := self._pruner.due(
             iteration.now_ms, self._previous_batch_size, free_space=self._store.should_free_space()
@@ -398,15 +398,16 @@ class Engine:
             yield self._readmit(iteration, unrendered)
         due = self._due(iteration)
         deferred = self._inbox.pop_deferred() if self._must_write(iteration, due) else []
-        # Record both before applying either, so that both are retried if the volume turns out to be
-        # full.
+        # If the disk turns out to be full, the commands in `iteration.items` are retried. Add both
+        # lists before applying either, so that a failure in `deferred` does not lose `due`.
         iteration.items += deferred + due
         yield deferred
         began = self._clock.monotonic_ms()
         yield due
         self.memory.scheduler.record_duration(self._clock.monotonic_ms() - began)
         for item in self._long_calls.take_expensive(lambda: self._in_time(began)):
-            # Count an expensive command as many jobs, so that the next pruning pass is larger.
+            # The size of this batch sets the size of the next pruning pass. Count an expensive
+            # command as many jobs, so that pruning keeps up with it.
             self._previous_batch_size += costs.MAX_CHEAP_JOBS
             yield self._readmit(iteration, [item])
 

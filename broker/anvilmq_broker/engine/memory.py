@@ -203,8 +203,8 @@ class Memory:
             or self._parked.deadlines
         ):
             return None
-        # A job whose lease expires has stalled, and is requeued at the front of its priority class.
-        # Process the oldest job last, so that it ends up first.
+        # Each stalled job is requeued in front of the others with its priority. Sort the oldest job
+        # last, so that it ends up at the very front.
         expired_leases.sort(key=lambda lease: -lease.number)
         for lease in expired_leases:
             timeout_came_first = lease.overdue_ms <= lease.expires_ms
@@ -276,7 +276,7 @@ class Memory:
         ]
 
     def apply_commit(self, iteration: Iteration, now_ms: int) -> None:
-        """Apply a committed batch's effects to leases, timers, watches and metrics, and queue the session notices."""
+        """Apply a commit to leases, timers, watches and metrics, and queue messages to workers."""
         monotonic_ms = self._clock.monotonic_ms()
         out = _Outgoing()
         # Consecutive starts are applied together, but always before the next other effect, to
@@ -294,9 +294,9 @@ class Memory:
         if starts:
             self._start(starts, monotonic_ms, now_ms, out)
         self.scheduler.committed()
-        # `reaped` has the leases that expired, timed out or were never delivered. An effect
-        # normally ends each one, but there is none if its job no longer exists. A timed-out lease
-        # is kept if its handler gets time to stop.
+        # `reaped` has the leases that expired, timed out or were never delivered. The effects above
+        # have ended most of them, but a deleted job produces no effect. End the rest here, except
+        # for `kept_leases`, whose handlers have timed out and are being given time to stop.
         if iteration.reaped:
             self.leases.end_all(token for token in iteration.reaped if token not in out.kept_leases)
         iteration.notices.before += out.notices()

@@ -82,11 +82,13 @@ class Pruner:
 
     def pruned(self, outcome: Pruned) -> None:
         """Record the outcome of a pass and schedule the next one."""
-        # The time of a pass that freed space says little about the cost of a row.
+        # `record_duration` uses `_removed` to estimate the time per row. Set it to 0 if the pass
+        # also deleted jobs early to free disk space, because that work would distort the estimate.
         self._has_more_rows, self._removed = outcome.more, 0 if outcome.early else outcome.rows
         if outcome.rows or outcome.more:
-            # A queue at its count limit always has a few rows to delete. Let them accumulate,
-            # because a pass runs a dozen statements however little it finds.
+            # If the pass left nothing behind, wait longer, so that rows accumulate. A pass runs a
+            # dozen statements however little it finds, and a queue that keeps a fixed number of
+            # finished jobs always has a few to delete.
             self._wait(PAUSE_MS if outcome.more else RECHECK_MS)
 
     def record_duration(self, ms: float) -> None:

@@ -157,7 +157,8 @@ class Sessions:
         worker_id = message.worker.worker_id
         running_tokens = {ref.token for ref in message.resume}
         leases = list(self._leases.held_by(worker_id))
-        # The ID of an authenticated worker includes its identity, which `unscoped` removes.
+        # The gateway appends an identity tag to an authenticated worker's ID. Leases from before
+        # authentication was enabled, or from an older release, are stored without the tag.
         plain_id = unscoped(worker_id)
         if plain_id != worker_id:
             # A lease stored under the plain ID may belong to another client with the same ID.

@@ -42,8 +42,8 @@ class Telemetry:
         """Returns the committed number of jobs by queue and state. The engine sets it when it opens the store."""
         # Every queue that `queue_totals` has reported.
         self._charted: set[str] = set()
-        # The history needs finer buckets than are worth exporting.
-        # These two histograms are never exported, so they have no name or description.
+        # The history charts need finer buckets than the Prometheus metrics, so they have their own
+        # histograms. These are never exported, so they have no name or description.
         self._history_wait = Histogram("", "", "queue", bounds=BOUNDS_S)
         self._history_run = Histogram("", "", "queue", bounds=BOUNDS_S)
         self._added = Counter(
@@ -241,9 +241,8 @@ class Telemetry:
             names[delivery.queue, delivery.name] = None
             created_ms = delivery.created_ms
             if not since_ms:
-                # The time at which the job became ready is unknown, so use its creation time. Skip
-                # a job that has started before, because its earlier attempts would count as
-                # waiting.
+                # The time at which the job became ready is unknown, so use its creation time. That
+                # is only valid for a first start, because earlier attempts would count as waiting.
                 if delivery.starts != 1:
                     continue
                 since_ms = created_ms

@@ -98,8 +98,8 @@ class Audit:
         # frequent.
         is_open_to_applications = "produce" in scopes or "work" in scopes
         is_routine = is_open_to_applications and not is_always_logged
-        # A call that lost its engine or its client may have been applied, so it does not count as
-        # refused.
+        # A call is refused if it certainly had no effect. If the connection to the engine or the
+        # client was lost, the call may have been applied.
         is_refused = request is None or code not in (None, errors.UNAVAILABLE)
         # Routine and refused calls could flood the log, so each token gets a limited number of
         # lines for them.
@@ -161,8 +161,8 @@ def _is_exempt(name: str, request: Any, result: Any) -> bool:
     if is_exempt_request(request):
         return True
     if not isinstance(result, Message):
-        # The call failed, which is normally logged. A signal that was rejected is exempt, because
-        # it approved nothing. One whose outcome is unknown may have approved a step.
+        # Failed calls are logged, except for rejected signals. Signals are audited only because
+        # they can approve a step, and a rejected one approved nothing.
         return name == "SignalJob" and _outcome(result) != "UNKNOWN"
     if name in _UPSERTS:
         return result.outcome in _UNCHANGED  # type: ignore[attr-defined]
@@ -177,7 +177,8 @@ def _flow_fields(flows: Sequence[JobRef], *, is_bulk: bool) -> dict[str, Any]:
     if not flow_ids:
         return {}
     if not is_bulk:
-        # A redrive can note two flows. The last one belongs to the job that runs again.
+        # A redrive involves a follow-up job and the failed job that runs again, so it can record
+        # two flows. Log the failed job's flow, which is recorded last.
         return {"flow_id": flow_ids[-1]}
     if len(flow_ids) <= MAX_FLOWS:
         return {"flow_ids": flow_ids}

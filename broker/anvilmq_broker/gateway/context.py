@@ -137,8 +137,8 @@ class Context:
         Args:
             command: The command to execute.
             result_type: The type of a successful result.
-            source: The client connection. Connections share the capacity for adds and expensive
-                commands fairly.
+            source: Identifies the client connection, so that one client cannot use all of the
+                capacity for adds and expensive commands.
 
         Raises:
             Rejected: The engine rejected the command, or the connection was lost. After a lost
@@ -163,8 +163,8 @@ class Context:
 
         Args:
             poll: The call to the engine.
-            authorize: Raises Rejected if the caller may no longer wait. It is called now and
-                whenever the tokens change. The caller must call it again before it uses the result.
+            authorize: Raises Rejected if the client has lost its permission. It is called now and
+                whenever the tokens change. The RPC handler must call it again after the poll.
 
         Raises:
             Rejected: The poll was cancelled because the broker is shutting down, or because
@@ -176,6 +176,8 @@ class Context:
             self._reauthorize(task)
             return await task
         except asyncio.CancelledError:
+            # The gateway removes a poll from `_polls` before cancelling it. If this one is still
+            # there, the RPC itself was cancelled.
             if task in self._polls:
                 raise
             authorize()

@@ -41,8 +41,8 @@ def selected_backup(source: str, on_progress: OnProgress) -> Iterator[tuple[Loca
     """Yield the location and the manifest of the backup that `source` selects.
 
     `source` is a backup's .db or .json file, or a directory or S3 prefix, which selects its newest
-    backup. If the `with` block finds the newest backup unusable, the error suggests an intact one.
-    That one is never used automatically, because it would lose more jobs than expected.
+    backup. If the `with` block finds the newest backup unusable, the error suggests an older one.
+    There is no automatic fallback, because an older backup lacks jobs that the user expects.
     """
     parent, file_name = posixpath.split(source)
     name, extension = posixpath.splitext(file_name)

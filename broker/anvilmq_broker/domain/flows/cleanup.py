@@ -61,7 +61,8 @@ def _nodes_above_cleanup(
     """
     ancestors = set[int]()
     for job in reversed(jobs):
-        # A parent whose handler called this job does not wait for the job's clean-up.
+        # `called` means that a durable handler started this job. The calling job does not wait for
+        # this job's clean-up.
         if job.terminal or job.called:
             continue
         is_waiting_ancestor = job.is_jobless and job.number in ancestors
@@ -90,7 +91,7 @@ def _add_nodes_that_delay_cleanup(
             precedes_cleanup = job.flow is not None and job.flow.number in flows_with_cleanup
         # The `pending` count of a jobless node is one more than its unfinished children.
         is_jobless_with_children = job.is_jobless and job.pending > 1
-        # A job that its parent's handler called does not delay clean-up.
+        # `called` means that a durable handler started this job. Such a job never delays clean-up.
         if precedes_cleanup and is_jobless_with_children and not job.called:
             waiting.add(job.number)
 

@@ -45,15 +45,15 @@ class Composer:
     def prepare(
         self, nodes: list[NewNode], prefix: str = "root", *, zone: str = "", storing: str = ""
     ) -> list[NewNode] | Rejection:
-        """Check the templates that a flow's nodes run, and return the nodes ready to be stored.
+        """Check the steps that run other templates, and return the nodes ready to be stored.
 
-        Each call of a template records the queue patterns that the client is authorized for. A
-        graph without a queue takes that of the first template that it runs, and any other node
-        without a queue takes its parent's.
+        Those templates are expanded later, so each such step records the queue patterns that the
+        client is authorized for. Missing queues are filled in too. A graph takes the queue of the
+        first template that it runs, and any other node takes its parent's queue.
 
         Args:
             prefix: The request field that contains the nodes, for error messages.
-            zone: The flow's time zone, which each call of a template also records.
+            zone: The flow's time zone, which those steps also record.
             storing: If the nodes define a template, its name. The patterns and the time zone are
                 then not recorded, because each run has its own.
         """

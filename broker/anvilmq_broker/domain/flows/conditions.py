@@ -54,7 +54,8 @@ def _why_never_matches(comparison: Condition, operand: Parameter) -> str | None:
     name only if it is one of the template's parameters.
     """
     if comparison.options:
-        # The operand is compared with a list. `excludes` returns "" if a listed value is possible.
+        # The operand is compared with a list. `excludes` returns "" if the operand can equal a
+        # listed value. Otherwise it describes the values that the operand can have.
         actual_values = parameters.excludes(operand, comparison.options)
         remedy = "correct the listed values"
         is_state = not operand.name and bool(operand.enum_json)

@@ -120,8 +120,9 @@ def bind(
         if parameter.name in given:
             value = given[parameter.name]
         else:
-            # `check_names` has ensured that there is a default. It is validated again below,
-            # because a default that decoded when it was stored can hit the recursion limit here.
+            # `check_names` has ensured that there is a default. Its type is still checked below,
+            # because decoding deeply nested JSON can hit the recursion limit here even if it
+            # succeeded when the template was saved.
             value = _decode(parameter.default_json or "")
         if not _has_type(parameter, value):
             # An int fails the type check of an integer parameter only if it is out of range.

@@ -19,11 +19,16 @@ from anvilmq_broker.domain.messages.graphs import Step
 
 
 def mark(run: Run, *inputs: object) -> Run:
-    """Return a run whose ID and time are markers. They are a hash of the inputs, so no input can contain them."""
+    """Return a copy of `run` with markers in place of its ID and time.
+
+    `inputs` are the other values that go into the rendered template. The markers are made from a
+    hash of those values, so none of them can contain a marker and be replaced by mistake.
+    """
     values = run.values()
     encoded = msgspec.msgpack.encode((values["run.date"], run.id == DRY_RUN, inputs))
     digest = hashlib.sha256(encoded).hexdigest()
-    # The prefixes are not hexadecimal digits, so a match cannot begin in the text before a marker.
+    # "I" and "T" never occur in the hexadecimal digest. A search for a marker therefore cannot
+    # match text that only overlaps the marker.
     run_id = DRY_RUN if run.id == DRY_RUN else f"I{digest}"[: len(run.id)]
     return replace(run, id=run_id, time=f"T{digest}"[: len(values["run.time"])])
 

@@ -26,8 +26,12 @@ HANDLER_STOP_MS: Final = 30_000
 
 
 def digest(limit: RunLimit) -> str:
-    """Return the ID of the slots that a run competes for, from the limit's key and its shared name or template."""
-    # The flag keeps a shared name apart from a template that has the same name.
+    """Return the ID of a concurrency limit. Runs with the same ID compete for the same slots.
+
+    A limit with a `name` can be shared by several templates. A limit without one belongs to its
+    template. In both cases, each value of `key` has its own slots.
+    """
+    # Without the flag, a limit named "x" would get the same ID as the limit of template "x".
     has_shared_name = bool(limit.name)
     identity = (has_shared_name, limit.name or limit.template, limit.key)
     return hashlib.sha256(msgspec.msgpack.encode(identity)).hexdigest()[:SLOT_DIGEST_LENGTH]
@@ -39,7 +43,10 @@ def header_name(limit: RunLimit) -> str:
 
 
 def header(limit: RunLimit, holder: JobRef) -> dict[str, str]:
-    """Return the job header that names a slot and its holder. A runner uses it to wait for the last holder's pods."""
+    """Return the job header that says which run (`holder`) holds a concurrency slot.
+
+    The runner reads this header to wait for the pods of the slot's previous holder.
+    """
     return {header_name(limit): ids.encode(holder.created_ms, holder.number)}
 
 

@@ -145,11 +145,10 @@ def skip_for_dependencies(
 
 
 def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Outcome | None:
-    """Return the first dependency without whose result `step`'s condition cannot be evaluated.
+    """Return the first dependency whose missing result makes `step`'s condition an error.
 
-    `missing` lists the dependencies that did not complete. The caller fails `step` if one is
-    returned, and otherwise skips it. A skipped dependency is normally ignored, so that `step` is
-    skipped together with it. It is not ignored if `step` is an approval.
+    `missing` lists the dependencies that did not complete. The caller fails `step` if a dependency
+    is returned, and otherwise skips `step`.
     """
     documents = (
         document
@@ -161,6 +160,8 @@ def _undecided_by(step: Step, when: Condition, missing: Sequence[Outcome]) -> Ou
     }
     is_approval = step.kind is StepKind.SIGNAL
     for dependency in missing:
+        # If a dependency was skipped, `step` is normally skipped too. An approval fails instead,
+        # because skipping it would let the later steps run without being approved.
         is_ignored = dependency.reason in SKIPPED and not is_approval
         if dependency.name in needed and not is_ignored:
             return dependency
@@ -236,11 +237,13 @@ def _unmet_list(when: Condition, sources: Mapping[str, Source], *, is_approval: 
 
 
 def missing_result_warning(name: str, when: Condition, sources: Mapping[str, Source]) -> str:
-    """Return a warning if step `name`'s condition uses a step that returned no result, or else "".
+    """Return a warning if step `name`'s condition reads a step that returned no result.
 
-    A missing result is compared as null. Only comparisons with a list of options are checked. A
-    value causes no warning if one of its lists includes null, because the author then expects it.
-    `sources` has the results by step name.
+    A missing result is compared as null, which is probably a mistake. There is no warning if the
+    condition lists null among the options for that value, because its author then expects null.
+    Comparisons without a list of options are not checked.
+
+    `sources` has the results by step name. An empty string means that there is no warning.
     """
     comparisons = [comparison for comparison in when.comparisons.values() if comparison.options]
     nullable_values = {
@@ -330,12 +333,12 @@ def skip_item(item: Job, failures: int, now_ms: int) -> Change:
 def hold_again(
     job: Job, pending: int, context: Context, restart: Gate | None, **options: bool
 ) -> Change:
-    """Retry a node of a graph, but hold it until its dependencies and its condition are checked again (rule 9.9).
+    """Retry a node of a graph, which first waits for its dependencies and condition (rule 9.9).
 
     Args:
         pending: Number of children to wait for.
-        restart: None if the node resumes with the same inputs. Otherwise it starts from scratch,
-            and these are the delay, expiry and LIFO options that apply when its graph releases it.
+        restart: None if the node resumes with the same inputs. Otherwise the node starts from
+            scratch, and this `Gate` has the delay, expiry and LIFO options for that new start.
         **options: The options of `lifecycle.retry`. A restart ignores them, and always resets the
             attempts.
     """

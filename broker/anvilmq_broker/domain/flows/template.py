@@ -202,8 +202,8 @@ def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Ups
     The owner is the Kubernetes resource that manages the template, if any. A command from an older
     generation of that resource changes nothing. `stored` is None if the template does not exist.
     """
-    # Reject conditions that can never match, but only in a new or edited template. An unchanged
-    # template that an earlier release accepted must still apply.
+    # Reject conditions that can never match, but only in a new or edited template. Earlier releases
+    # accepted such conditions, and applying an unchanged template must keep working.
     if not _is_same_source(stored, command):
         impossible_condition = next(conditions.impossible(command.spec), None)
         if impossible_condition:
@@ -425,11 +425,11 @@ def render(
 def limit_for_run(
     spec: TemplateSpec, given: Mapping[str, msgspec.Raw], run: Run
 ) -> RunLimit | Rejection:
-    """Render a template's concurrency limit for an existing run, whose parameter values are `given`.
+    """Render a template's concurrency limit for an existing run, whose parameters are `given`.
 
-    The limit's key can contain placeholders for parameters. The template may have been edited since
-    the run started, so only the parameters in the key are validated, and their defaults replace
-    missing or null values.
+    The template may have been edited since the run started, so `given` may no longer fit its
+    parameters. Only the parameters that the limit's key uses are therefore validated. If one of
+    them is missing or null in `given`, its default is used.
     """
     assert spec.concurrency is not None
     names_in_key = {split_parameter(name)[0] for name in substitution.names(spec.concurrency.key)}

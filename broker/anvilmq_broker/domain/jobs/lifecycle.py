@@ -178,8 +178,8 @@ def retry(
     after = transition(
         job,
         State.WAITING_CHILDREN if pending else State.WAITING,
-        # A parent gets no new due time, because a backward clock step could leave that time far in
-        # the future.
+        # A parent keeps its creation time as its due time. If it got the current time and the clock
+        # then stepped back, it would still be delayed after its children had finished.
         run_at_ms=min(job.created_ms, context.now_ms) if pending else context.now_ms,
         ready_at_ms=ready_at_ms,
         ready_seq=ready_seq,

@@ -57,10 +57,11 @@ def by_count(patch: PolicyPatch | None, completed: int, failed: int) -> PolicyPa
 
 
 def with_handler_limits(policy: Policy, limits: HandlerLimits, attempt: int) -> Policy:
-    """Apply the limits declared by the worker's job handler wherever the job set none (rule 1.15).
+    """Apply the attempt limit and timeout of a handler, unless the job set its own (rule 1.15).
 
-    The job may already have had more attempts than the handler allows, so `max_attempts` is raised
-    to cover the current one. It is capped at MAX_ATTEMPTS, the highest value that can be stored.
+    `attempt` is the number of the attempt that is starting. If the handler allows fewer attempts,
+    `max_attempts` becomes `attempt`, which makes this attempt the last. `max_attempts` never
+    exceeds MAX_ATTEMPTS, the highest value that can be stored.
     """
     own_attempts, own_timeout = _own_limits(policy)
     if not own_attempts and limits.max_attempts is not None:
@@ -98,8 +99,9 @@ def _own_limits(policy: Policy) -> tuple[bool, bool]:
 def _finalize(policy: Policy, *, own_attempts: bool, own_timeout: bool) -> Policy:
     """Raise `max_starts` to at least `max_attempts`, and record which limits the job set itself.
 
-    An `own_*` field is None in the usual cases: the job set a non-default value, or it inherited
-    the default.
+    A limit that differs from the broker's default is assumed to be the job's own. An `own_*` field
+    is None if that assumption is right. It is True or False only for the exceptions, such as a job
+    that explicitly set the default value.
     """
     custom_attempts = policy.max_attempts != DEFAULT.max_attempts
     custom_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms

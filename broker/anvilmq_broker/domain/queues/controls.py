@@ -24,8 +24,8 @@ DEFAULT: Final = QueueControls()
 def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueControls | Rejection:
     """Change the settings listed in `command.fields`, and pause or resume the queue if requested.
 
-    A queue that a manifest owns can only be paused and resumed manually. Its settings, and a pause
-    that the manifest declares, cannot be changed here.
+    If a manifest owns the queue, a request to change its settings is rejected. Pausing and resuming
+    are still allowed, except for ending a pause that the manifest itself declares.
     """
     if command.if_revision and command.if_revision != current.revision:
         return rejections.queue_revision_mismatch(command.queue, current.revision)

@@ -54,7 +54,8 @@ def decide(
         holder if holder is not None and not holder.starts and holder.flow is None else None
     )
     if option.mode is Mode.DEBOUNCE:
-        # The new job is added even if it replaces nothing, because no other job has its payload.
+        # Debouncing always adds the new job, because dropping it would lose the latest payload. The
+        # holder is replaced only if it has yet to run.
         if replaceable_holder and not replaceable_holder.terminal:
             return Decision(new_reservation, replaces=current.holder)
         return Decision(new_reservation)

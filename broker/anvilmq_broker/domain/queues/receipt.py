@@ -65,10 +65,11 @@ def deduplicate(receipt: Receipt, new: NewJob) -> JobRef | Rejection:
 
 
 def reused(receipt: Receipt, new: NewJob, flow: JobRef | None = None) -> Rejection:
-    """Reject a key that another job holds. `flow` is the flow that contains that job, if any.
+    """Return the rejection for a job whose idempotency key already belongs to another job.
 
-    Flows are never deduplicated (rule 5.5). The rejection reports whether the request was
-    identical, so that a client that is retrying can recognize its own flow.
+    `flow` is the flow that contains the other job, if any. A repeated request for a flow is
+    rejected too, instead of returning the existing flow (rule 5.5). The rejection therefore says
+    whether the two requests were identical, so that a retrying client can recognize its own flow.
     """
     job_id = ids.encode(receipt.job_created_ms, receipt.number)
     is_root = flow is None or flow.number == receipt.number

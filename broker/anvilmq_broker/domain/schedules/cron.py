@@ -179,8 +179,9 @@ def warnings(text: str) -> list[str]:
 def _is_aws_style(text: str) -> bool:
     """Return whether the text looks like an AWS cron expression.
 
-    AWS requires `?` in the third field (day of the month) or the fifth (weekday). AnvilMQ reads
-    those fields as the hour and the month, where `?` is unusual.
+    AWS requires `?` in the third field (day of the month) or the fifth (weekday). In AnvilMQ's
+    six-field syntax, those are the hour and the month, where `?` is unusual. A `?` there therefore
+    suggests that the expression was written for AWS.
     """
     fields = text.split()
     return len(fields) == 6 and "?" in (fields[2], fields[4])

@@ -249,8 +249,8 @@ def _plan(
     if run_limit := scheduler.spec.limit:
         runs_left = max(run_limit - scheduler.run_count, 0)
         if len(ticks) > runs_left:
-            # Leave the excess ticks for the next call instead of dropping them. They are still
-            # needed if an earlier tick is skipped, because that does not count as a run.
+            # Leave the excess ticks for the next call instead of dropping them. A selected tick may
+            # yet be skipped without using up a run, and the next tick must then fire.
             ticks = ticks[:runs_left]
             if ticks:
                 last_handled = ticks[-1]

@@ -86,10 +86,11 @@ class Slots:
             self._call_later(CHECK_MS / 1_000, self._revoke_slow)
 
     def _revoke_slow(self) -> None:
-        """Free the slots of slow transfers, which continue without them.
+        """Take the slots away from slow transfers, so that waiting calls can start.
 
-        Unless memory use is high, each one adds a temporary slot, so that a crowd of idle clients
-        is cleared quickly.
+        The slow transfers continue without a slot. Unless memory use is high, each revocation also
+        raises the number of slots temporarily. Many idle clients then cannot hold up the others for
+        long.
         """
         self._check_scheduled = False
         high = self._usage.memory_is_high

@@ -77,15 +77,16 @@ class Usage:
     def open_call(self, source: str, *, long_lived: bool) -> bool:
         """Count a new call, or return False if there is no capacity for it.
 
-        Long polls and watches get only part of the capacity, because they may be waiting for other
-        calls.
+        Long polls and watches (`long_lived`) may use only three quarters of the capacity. Otherwise
+        they could lock out the very calls that they are waiting for.
         """
         count = self._calls.get(source, 0)
         if not count:
             # A new connection can have the same address as a closed one.
             self.disconnected.discard(source)
         limit = self.max_calls * 3 // 4 if long_lived else self.max_calls
-        # A connection's first call is part of the memory that is set aside for it.
+        # Subtract one call per connection, because each connection already has memory reserved for
+        # its first call. GUARANTEED_CALLS keeps other clients from locking this one out.
         if self._total_calls - len(self._calls) >= limit and count >= GUARANTEED_CALLS:
             return False
         self._calls[source] = count + 1

@@ -98,8 +98,9 @@ class Watchdog:
     def _reset_byte_counts(self) -> None:
         """Restart the estimate of each connection's buffered bytes from zero.
 
-        The estimate is the bytes received since the baseline, minus the bytes consumed. Over time,
-        it accumulates protocol overhead and entries for closed connections.
+        The estimate is the bytes received since the baseline, minus the bytes consumed. It needs a
+        regular reset, because protocol overhead and entries for closed connections accumulate in
+        it.
         """
         self._baseline = Counter(sockets.bytes_received(self._port))
         self._usage.consumed = Counter()

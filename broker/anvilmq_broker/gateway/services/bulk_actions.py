@@ -186,11 +186,10 @@ async def obliterate_queue(
 async def _run(
     context: Context, call: Call, request: FilterRequest | QueueRequest, command: BulkBatch
 ) -> tuple[BulkResult, dict[str, Any]]:
-    """Run batches until the request's limit is reached. Return their totals and the paging fields of the response.
+    """Run batches up to the request's limit. Return their totals and the response's paging fields.
 
     The call stops early if it runs out of time, or has collected as many job IDs as a response may
-    list. Skipped jobs do not count towards the limit, so a client that repeats the call without a
-    page token still gets past them.
+    list.
     """
     limit = min(
         validate.number(request.limit, "limit", 0, limits.MAX_INTEGER), limits.MAX_ADMIN_BATCH
@@ -218,6 +217,8 @@ async def _run(
             handled=total.handled + batch.handled,
             warnings=tuple(dict.fromkeys(total.warnings + batch.warnings)),
         )
+        # Skipped jobs do not count toward the limit. Otherwise a client that repeats the call
+        # without a page token could spend its whole limit on the same skipped jobs every time.
         remaining = limit - total.changed - total.signalled
         listed_ids = len(total.ids) + len(total.handled)
         if (
@@ -240,8 +241,9 @@ def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
     """Return the response fields that list the jobs skipped by a bulk retry or redrive, and its warnings."""
     return {
         **_skip_fields(result),
-        # For these two actions, `ids` has the jobs that were skipped because they may have undone
-        # their work.
+        # `ids` has the jobs that were skipped because their compensation may have undone their
+        # work. `handled` has the jobs whose flow or calling handler has already dealt with the
+        # failure.
         "compensated_job_ids": result.ids,
         "handled_job_ids": result.handled,
         "warnings": result.warnings,

@@ -89,7 +89,8 @@ async def signal_job(
         )
     value, content_type = parse_value(request, limits.MAX_SIGNAL_BYTES)
     if not (value or content_type):
-        # Handlers see a timeout as null, so a signal without a value must not look the same.
+        # Store true for a signal without a value. A handler receives null when its wait times out,
+        # and must be able to tell the two apart.
         value = b"true"
     ref = await _find_target(context, call, request)
     command = SendSignal(

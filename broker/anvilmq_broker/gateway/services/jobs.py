@@ -379,9 +379,11 @@ async def delete_job(
 async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: bool = True) -> JobRef:
     """Parse a job ID, and check that the caller may access the job's queue.
 
-    That check is skipped if the caller may access every queue (`call.allowed` is None), so the job
-    may not exist. With `notes_flow`, the job's flow is noted for the audit log now, because the
-    call may then delete the job.
+    If the caller may access every queue (`call.allowed` is None), there is nothing to check. The
+    returned reference can then name a job that does not exist.
+
+    With `notes_flow`, also record the job's flow for the audit log. That must happen now, because
+    the RPC may go on to delete the job.
     """
     created_ms, number = validate.job_id(job_id)
     ref = JobRef(number, created_ms)

@@ -82,8 +82,8 @@ class Database(ABC):
 
         Args:
             shared: The columns that have the same value in every row.
-            each: The other columns, starting with the table's key, with one value per row. Without
-                any, there is one row.
+            each: The other columns, starting with the table's key, with one value per row. If this
+                is empty, a single row of the `shared` values is inserted.
         """
 
     @abstractmethod

@@ -128,7 +128,8 @@ class Election:
         """
         with suppress(Busy):
             self._read_records()
-        # A candidate stands back while a newer replica has asked to become the leader.
+        # Do not take the lock if the schema is too new for this build, or if a newer replica has
+        # asked to become the leader.
         may_lead = self._version <= self._supported_version and not self._is_superseded()
         if may_lead and self._try_lock():
             return True
@@ -155,8 +156,9 @@ class Election:
         acquired = self._value(f"SELECT pg_try_advisory_lock({LOCK_CLASS}, {_SCHEMA}::integer)")
         if acquired is False:
             return False
-        # `join` took a second, shared lock that identifies this session as an engine. Take it
-        # again, because a restore may have replaced the schema and so changed that lock's key.
+        # Each engine also holds a shared lock, taken in `join`, that marks its session as an
+        # engine. That lock's key depends on the schema, which a restore may have replaced, so take
+        # it again.
         self._db.execute(f"RESET lock_timeout; {_TAKE_CANDIDATE_LOCK}")
         return True
 
@@ -194,10 +196,11 @@ class Election:
         self._db.write_meta("leader", self.leader)
 
     def confirm(self, seq: int) -> bool:
-        """Prove that this engine is still the leader, or raise Fenced. Return False if it should hand over.
+        """Prove that this engine still leads, or raise Fenced. Return False if it should hand over.
 
-        This commits a write, because a read would also succeed on a primary whose synchronous
-        standby was promoted. `seq` is the number of the last batch that this engine committed.
+        The proof is a write, because a read would still succeed on an old PostgreSQL primary after
+        a database failover. A write cannot commit there, since its synchronous standby has been
+        promoted. `seq` is the number of the last batch that this engine committed.
         """
         assert self.leader is not None
         rows = self._db.execute(

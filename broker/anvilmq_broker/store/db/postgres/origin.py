@@ -23,10 +23,10 @@ class _Origin(msgspec.Struct, frozen=True):
 
 
 def was_restored_in_place(db: PostgresDatabase) -> bool:
-    """Return whether the tables were replaced since `record`.
+    """Return whether a dump has replaced the tables since `record` saved their origin.
 
-    A dump that is loaded anywhere else does not count, because it may be a move in which nothing
-    was lost.
+    This is True only if the cluster, database and schema are still the same (`place`). A dump that
+    was loaded elsewhere may be a planned move that lost no data, so it does not count as a restore.
     """
     rows = db.execute("SELECT value FROM meta WHERE key = 'origin'")
     if not rows:

@@ -38,8 +38,8 @@ def connect(
 ) -> psycopg.Connection[Row]:
     """Connect in autocommit mode and select the schema. Options in the URL override the defaults.
 
-    A `patient` connection waits for as long as a running server takes to read the data that is sent
-    to it.
+    `patient` turns off the TCP send timeout, so that the connection survives a server that is slow
+    to read a large amount of data.
 
     Raises:
         StartupError: The server is unreachable or unsuitable.

@@ -44,10 +44,10 @@ class Vacuum:
                 self._db.execute(f"ALTER TABLE {table} SET ({', '.join(missing)})")
 
     def analyze_grown_tables(self) -> None:
-        """Analyze small tables that have doubled in size.
+        """Refresh the planner's statistics for small tables that have doubled in size.
 
-        A plan chosen for an almost empty table may scan a whole index. Autovacuum would take a
-        minute to notice.
+        A query plan chosen for an almost empty table may scan a whole index, which gets slow as the
+        table grows. Autovacuum would take a minute to refresh the statistics.
         """
         self._db.execute("SELECT pg_stat_force_next_flush()")
         has_grown = "reltuples < 100000 AND pg_stat_get_live_tuples(oid) > 2 * reltuples + 200"

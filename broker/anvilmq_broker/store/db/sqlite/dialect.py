@@ -76,8 +76,8 @@ def render_insert(
 
     The parameters are the shared values, the concatenated blobs of each blob column in `others`,
     and the JSON document. Without `others`, the document is a list of keys. Otherwise it maps each
-    key to its one other value, or to an array of them. The tables are STRICT, so they convert the
-    floats and strings that stand for integers.
+    key to its one other value, or to an array of them. An integer may arrive as a JSON string or
+    float, which SQLite converts back because the tables are STRICT.
 
     Args:
         shared: The columns that have the same value in every row.

@@ -71,7 +71,8 @@ class AddJobsWriter(JobWriter):
         producer_ids = {command.producer_id for command in group if command.producer_id}
         uncached = [name for name in producer_ids if self._tx.cached_response(name) is None]
         if uncached:
-            # A response may be stored under the ID without its client's identity (`unscoped`).
+            # The gateway appends an identity tag to each producer ID. Also look up the ID without
+            # it, to find responses stored by an older release or before authentication was enabled.
             names = sorted({*uncached, *map(unscoped, uncached)})
             for producer, seq, response in db.run_each("get_producers", names):
                 self._responses[producer] = (seq, _unpack_response(response))

@@ -293,14 +293,14 @@ class JobWriter:
                 shape.enqueue((number, new, position, origin))
                 states.append(State.FAILED if new.history and new.history.failure else job.state)
                 if new.group_id:
-                    # This also keeps later jobs from starting directly, because they could overtake
-                    # this one.
+                    # Touching the group also stops this queue's later jobs from starting directly,
+                    # so that they cannot overtake this job.
                     tx.touch_group(queue.id, new.group_id, 1)
                 elif ready_at is not None:
                     tx.mark_queued(queue, ready_at)
                     effects.append(protocol.Queued(new.queue, ready_at))
-                    # The following jobs of this shape wait behind this one, so they need no notice
-                    # of their own.
+                    # The following jobs of this shape must wait behind this one, and need no
+                    # `Queued` effect of their own.
                     ready_at, may_start = None, False
                 if job.expires_at_ms:
                     effects.append(protocol.Expires(number, job.created_ms, job.expires_at_ms))
