@@ -37,8 +37,9 @@ class Validator:
         self._queues: Counter[str] = Counter()
 
     def check(self, nodes: Nodes, field: str) -> Rejection | None:
-        """Return a rejection if the nodes cannot be added. `field` is the request field that contains them."""
+        """Return a rejection if the nodes in the request field `field` cannot be added."""
         if self._tx.staged.deferred.conflicts_with(node.job for node in nodes):
+            # An unfinished bulk add uses the same key or group, so this command must wait for it.
             return protocol.BLOCKED
         bounded = self._tx.has_size_limit(node.job for node in nodes)
         for index, node in enumerate(nodes):

@@ -98,7 +98,11 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
 
 
 def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
-    """Log a job's deletion, release its lease, deduplication ID, caller and queue position, and return the effects."""
+    """Log a job's deletion, release everything that it holds, and return the effects.
+
+    The job gives up its lease, its deduplication ID and its place in the queue. If a durable
+    handler called the job, that handler is woken later.
+    """
     queue = tx.get_or_create_queue(job.queue)
     effects: list[Effect] = [protocol.Removed(job.number, job.created_ms)]
     if job.token is not None:

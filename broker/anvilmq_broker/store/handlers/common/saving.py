@@ -43,8 +43,8 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     `copied` means that the jobs were imported from another system. Their failures then halt no
     group, and add no follow-up job.
     """
-    # A successor is a job that must stay out of the ready queue until its running duplicate
-    # finishes.
+    # A successor is a job that waits for a duplicate of itself to finish. An edit or a promotion
+    # must not put it in the ready queue before then.
     changes = [
         deduplication.keep_as_successor(change) if change.job.successor else change
         for change in changes
@@ -75,10 +75,10 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
 
 
 def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
-    """Add the attempts that have ended to their jobs' histories, and trim histories that have grown too long.
+    """Add ended attempts to their jobs' histories, and trim the histories that are too long.
 
-    A step that has finished because its handler no longer exists also stops being optional, so that
-    it fails its graph.
+    If a graph's step has finished because its handler no longer exists, this also makes the step
+    required. The graph then fails even if the step was optional.
     """
     ends = [
         (change.job, change.attempt_end)
@@ -158,14 +158,17 @@ def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
 
 
 def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Note finished jobs, so that this transaction later frees their concurrency slots and advances their dependents.
+    """Record finished jobs, so that this transaction can later act on their graphs.
 
-    The graphs among them also stop counting as users of their templates, which frees any old
-    revisions kept for them.
+    It will free the concurrency slots of runs that have ended, and advance the steps that depend on
+    these jobs.
+
+    A finished graph also stops using its template, so an old revision that was kept only for that
+    graph can be deleted.
     """
     tx.staged.ended_watches |= tx.watched_by_run_slots(job.number for job in jobs)
-    # A nested graph has the OWNER flag. A top-level graph may lack it, but is a root (level 1) that
-    # no worker runs.
+    # Nested graphs always have the OWNER flag, but top-level graphs may not. A top-level graph is
+    # recognized as a root (level 1) that no worker runs (`is_jobless`).
     graphs = [
         job.number for job in jobs if job.graph_flags & OWNER or (job.is_jobless and job.level == 1)
     ]
@@ -174,10 +177,10 @@ def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
 
 
 def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
-    """Prepare a follow-up job, which reports the failure, for each failed job whose queue has dead-letter settings.
+    """Prepare a follow-up job for each failed job whose queue has dead-letter settings.
 
-    They are only staged here, and added after the current command, which may be in the middle of
-    numbering its own jobs.
+    The follow-ups are added only after the current command. That command may be giving consecutive
+    job numbers to its own new jobs, and a follow-up must not take one of them.
     """
     settings = {
         job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed
@@ -197,10 +200,10 @@ def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:
-    """Update the job counts, the event log and the queue's cached next ready time for a saved change.
+    """Update the job counts, the event log and the queue's cached next ready time.
 
-    A job that has finished is also staged, so that its deduplication ID is updated and the job that
-    called it is woken.
+    A finished job is also noted in `tx.staged`. Later in the transaction, its deduplication ID is
+    released, and the durable handler that called it, if any, is woken.
     """
     before = change.before
     after = change.job

@@ -1,7 +1,8 @@
 """Records the children that a handler calls (rule 10.5).
 
-A caller does not wait for these children in `waiting_children`, which would unblock its group.
-Their edges are therefore not held, and `suspensions.wake_callers` wakes the caller instead.
+A durable handler *calls* a child by adding it and awaiting its result. An ordinary parent waits in
+the `waiting_children` state, but a caller does not, because that state would let the next job in
+its group start. The caller is suspended instead, and `suspensions.wake_callers` wakes it.
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ def record(tx: Transaction, caller: Job, children: dict[str, JobRef]) -> None:
 
 
 def called_jobs(tx: Transaction, job: Job) -> list[Job]:
-    """Return the jobs that a durable handler has called, with their descendants. A restart deletes them (rule 10.6)."""
+    """Return the jobs that a durable handler has called, with their descendants.
+
+    Restarting the handler's job deletes these jobs (rule 10.6).
+    """
     # Each call has a checkpoint that names the child job. The saved results of steps are not
     # needed.
     checkpoints = checkpoint_rows.load(tx.db, [job.number], steps=False)[job.number]
@@ -53,6 +57,7 @@ def called_jobs(tx: Transaction, job: Job) -> list[Job]:
     while children:
         trees = subtrees.load(tx, children)
         called += trees.jobs
-        # One load may cover only the first few children, which it returns as `tops`.
+        # A load is limited in size, so it may cover only the first few children. `tops` lists those
+        # children, and the next round loads the rest.
         children = children[len(trees.tops) :]
     return called

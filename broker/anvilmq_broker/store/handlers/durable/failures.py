@@ -85,9 +85,10 @@ def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None
 
 
 def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[Job]) -> list[Job]:
-    """Leave out the calls whose failure a handler among the nodes has caught, and their descendants.
+    """Return `jobs` without the called jobs whose failures were caught, and their descendants.
 
-    The handler has taken another path, so a retry of its whole flow must not run those calls again.
+    `nodes` includes the durable jobs whose handlers made the calls. A handler that caught a failure
+    has already continued without that call's result, so a retry must not run the call again.
     """
     durable_numbers = [node.number for node in nodes if node.durable]
     stored = checkpoint_rows.load(tx.db, durable_numbers, steps=False)

@@ -40,7 +40,7 @@ def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
     at_ms = _arrival_time_ms(tx, stored)
     sent = _to_checkpoint(command, at_ms, len(inbox))
     matching_waits = (wait for wait in stored if checkpoints.accepts(wait, sent))
-    # `as_of` ends each wait whose timeout had passed when the input arrived.
+    # `as_of` marks a pending wait as timed out if its deadline passed before the input arrived.
     waits = [checkpoints.as_of(wait, at_ms) for wait in matching_waits]
     state = view.reported_state(job, tx.now_ms)
     is_signal = not command.message_id
@@ -69,8 +69,8 @@ def send_to(tx: Transaction, job: Job, command: SendSignal) -> Applied:
 def _arrival_time_ms(tx: Transaction, stored: Sequence[Checkpoint]) -> int:
     """Return the time at which new input counts as having arrived, which is normally now.
 
-    After a restore from a backup, the broker can be on hold, and no timeout may take effect. Input
-    is then dated before the job's pending timeouts, so that the worker sees it as on time.
+    During a restore hold, no timeout may take effect. The input is then backdated to before the
+    deadlines of the job's pending waits, so that the worker sees it as on time.
     """
     if tx.staged.restore_held_at_ms:
         return checkpoints.before_deadlines(stored, tx.now_ms)
@@ -89,8 +89,9 @@ def _has_same_content(earlier: Checkpoint, sent: Checkpoint) -> bool:
 def _store_input(
     tx: Transaction, job: Job, sent: Checkpoint, waits: Sequence[Checkpoint], at_ms: int
 ) -> None:
-    """Save the input `sent`, and complete the pending signal waits among those that accept it."""
-    # Waits that have timed out are saved too, so that setting the clock back cannot revive them.
+    """Save the input `sent`, and complete the pending signal waits in `waits`."""
+    # A wait that has just timed out is saved as well. If it stayed pending in the database, it
+    # could accept this late signal after the system clock was set back.
     ended_waits = [
         checkpoints.end(wait, Status.DONE, at_ms) if wait.status is Status.PENDING else wait
         for wait in waits

@@ -95,7 +95,9 @@ class _Outcomes:
     def _has_valid_lease(self, item: NewStep) -> bool:
         """Return whether an item has its job's current lease token.
 
-        A LATE_BRANCH item, which asks to wake the job, may have the previous token instead.
+        A LATE_BRANCH item may have the job's previous token instead. It reports that a concurrent
+        branch of the handler continued after the job was suspended, when the lease had already
+        ended.
         """
         account = self._ledger.accounts.get(item.lease.number)  # The stored facts about the job.
         if account is None or account.created_ms != item.lease.created_ms:

@@ -41,8 +41,9 @@ def upsert(tx: Transaction, group: list[UpsertTemplate]) -> list[Applied]:
 
 def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | Rejection:
     """Validate a template and store it, unless it is unchanged or this is a dry run."""
-    # Named slots are shared between templates, so a caller that is restricted to some queues cannot
-    # use them.
+    # All templates with the same `concurrency.name` share their slots, whatever their queues. A
+    # caller that is restricted to some queues must not take slots from other queues' runs, so it
+    # cannot set a name.
     if command.allowed is not None and command.spec.concurrency and command.spec.concurrency.name:
         return rejections.shared_slots_not_authorized()
     if (rejection := rendering.check(tx, command.spec)) is not None:
@@ -65,6 +66,7 @@ def _upsert_one(tx: Transaction, command: UpsertTemplate) -> UpsertedTemplate | 
             # Unfinished runs that are pinned to the old revision still need a copy of it.
             tx.db.run("keep_template_revision", stored.name, stored.revision)
         template_rows.save(tx.db, decision.after)
+        # The schedulers that run this template keep a copy of its queue names for access checks.
         definition_scopes.record_template(tx.db, command.name)
         if stored is None or stored.spec.concurrency != command.spec.concurrency:
             # The new limit may let waiting runs start.
@@ -111,6 +113,7 @@ def _delete_one(tx: Transaction, command: DeleteTemplate) -> DeletedTemplate | R
     scheduler = tx.db.scalar("user_of_template", command.name)
     if scheduler and not command.force:
         return rejections.template_in_use(command.name, scheduler)
+    # Copy the template's queue names to its schedulers, whose access checks will still need them.
     definition_scopes.record_template(tx.db, command.name)
     # Unfinished runs that are pinned to this revision still need a copy of it.
     tx.db.run("keep_template_revision", stored.name, stored.revision)
@@ -220,8 +223,8 @@ def _find_run(
     """Return the earlier run with this key, or a rejection if that run had different arguments."""
     rows = tx.db.run("find_run", key)
     for queue_id, name, number, created_ms, digest, expires_at, content_hash in rows:
-        # The run may belong to an earlier template with this name, in a queue that the caller
-        # cannot access.
+        # Ignore a run in a queue that the caller cannot access. Such a run can be left over from an
+        # earlier template that had the same name.
         is_visible = queue_scope.allowed(tx.queue_name(queue_id), command.allowed)
         if is_visible and (expires_at is None or expires_at > tx.now_ms):
             ref = JobRef(number, created_ms)

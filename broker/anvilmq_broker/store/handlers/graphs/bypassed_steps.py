@@ -51,7 +51,7 @@ class BypassWarnings:
                 return
 
     def _steps_of_same_graph(self, step: Job) -> list[bypasses.Links]:
-        """Return the links of every step in this step's graph, except its clean-up steps. They are cached by graph."""
+        """Return the dependency links of the steps in this step's graph, except clean-up steps."""
         db = self._tx.db
         ((_, owner),) = db.run_each("graphs_of_steps", [step.number])
         if owner not in self._graphs:

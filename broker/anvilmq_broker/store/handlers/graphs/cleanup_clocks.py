@@ -1,8 +1,8 @@
 """Pauses the time limit (the clock) of a graph's clean-up while it only waits for concurrency slots (rule 9.11).
 
-A clean-up step can run a template that limits its concurrent runs, and that nested run may have to
-wait for a slot. Once a nested run starts to wait, its flow is reviewed after each pass over the
-flow's nodes, until no clean-up is waiting. Other flows cost no SQL statement.
+A clean-up step can run a template that limits its concurrent runs, so the nested run may have to
+wait for a slot. `note_waiter` then marks the flow. Each time that nodes of a marked flow advance,
+`review` pauses or resumes its clocks. The mark is removed when no clean-up is waiting any more.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ class _Node(NamedTuple):
     def awaits_slot(self) -> bool:
         """Whether this is a graph that is waiting for a slot.
 
-        No flag records that wait. It is inferred from a graph having a timer, which limits the
-        wait, before it starts.
+        No flag records that wait. A graph that has not started gets a timer to limit its wait for a
+        slot, so the timer is taken as the sign that it is waiting.
         """
         is_unstarted_graph = (self.graph_flags & _UNOPENED) == _UNOPENED
         return is_unstarted_graph and self.has_timer
@@ -49,13 +49,16 @@ _Children = defaultdict[int, list[_Node]]
 
 
 def note_waiter(tx: Transaction, job: Job) -> None:
-    """Mark the flow of a graph that now waits for a slot for `review`. Only a nested graph can be in a clean-up."""
+    """Mark the flow of `job`, a graph that has begun to wait for a slot, for `review` to check.
+
+    A top-level graph (level 1) is ignored, because it cannot be part of another graph's clean-up.
+    """
     if job.flow is not None and job.level > 1:
         tx.staged.waiting_cleanups[job.flow.number] = True
 
 
 def review(tx: Transaction, jobs: Iterable[Job]) -> list[Effect]:
-    """Pause or resume the clean-up clocks in the flows of these jobs, where clean-up may be waiting for a slot."""
+    """Pause or resume the clean-up clocks of these jobs' flows, if `note_waiter` marked them."""
     staged = tx.staged.waiting_cleanups
     cached = tx.cache.waiting_cleanups
     if not staged and not cached:
@@ -70,7 +73,7 @@ def review(tx: Transaction, jobs: Iterable[Job]) -> list[Effect]:
 
 
 def _review_flow(tx: Transaction, flow: int) -> list[Effect]:
-    """Pause the clock of each graph in a flow whose clean-up only waits for slots, and let the other clocks run.
+    """Pause the clock of each clean-up in a flow that only waits for slots. Resume the others.
 
     This also records whether the flow still has such a waiter, and so needs further reviews.
     """
@@ -128,8 +131,8 @@ def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]
     `waiters` are the nested runs that the clean-up is blocked on, because they are waiting for
     slots.
     """
-    # `left_ms` is stored only while the clock is paused. `pause_left_ms` is how much longer it may
-    # pause in total.
+    # `left_ms` is the clean-up's remaining time, and is stored only while the clock is paused.
+    # `pause_left_ms` is how much longer the clock may spend paused, over all of its pauses.
     ((left_ms, pause_left_ms),) = tx.db.run("get_cleanup_clock", number)
     is_paused = left_ms is not None
     should_be_paused = bool(waiters)

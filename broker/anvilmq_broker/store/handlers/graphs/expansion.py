@@ -133,8 +133,8 @@ class Expander:
     ) -> list[NewNode] | Rejection:
         """Render the nodes of the template that a step runs, or return a rejection.
 
-        `revisions` has the revision that the run is pinned to, by template name. Other templates
-        use their current one.
+        `revisions` maps template names to the revisions that the run is pinned to. A template that
+        is not listed is rendered from its current revision.
         """
         # The template's name, with the run's time zone and permitted queues.
         call = graph.step_of(node).template

@@ -1,11 +1,12 @@
 """Grants and frees the slots of templates that limit their concurrent runs (rule 9.14).
 
-Each row of `slots` is a graph that holds a slot or waits in line for one. The row watches one
-unfinished job of its graph, which is the graph's own job at first. The numbers of the watched jobs
-are cached, so finishing any other job costs no statement.
+Each row of the `slots` table is a graph that holds a slot or waits in line for one. A graph keeps
+its slot until all of its jobs have finished. To detect that cheaply, the row names one unfinished
+job, the *watched* job, which is the graph's own job at first. The graph is checked again only when
+its watched job ends.
 
-The limit is read from the template whenever a slot is granted, so an edit does not have to change
-any row. A row's own `max_holders` applies only after its template has been deleted.
+The limit is read from the template whenever a slot is granted, so edits apply at once. Each row
+also stores a copy of the limit, which is used only if the template has been deleted.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejectio
 
 
 def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
-    """Request a slot for a graph, and return whether it may start now. If not, it keeps its place in line."""
+    """Request a slot for a graph, and return whether it may start. If not, it waits in line."""
     # None if the graph neither holds a slot nor is in line.
     held = tx.db.scalar("holds_slot", job.number)
     if held is not None:
@@ -58,7 +59,7 @@ def take(tx: Transaction, job: Job, limit: RunLimit) -> bool:
 
 
 def has_room(tx: Transaction, slot: str, runs: int, max_holders: int) -> bool:
-    """Return whether `runs` more runs would all get a slot at once. They never overtake a run that is waiting."""
+    """Return whether `runs` more runs could all get a slot now, without overtaking a waiter."""
     if tx.db.run("first_slot_waiters", slot, 1):
         return False
     holders: int = tx.db.scalar("count_slot_holders", slot)
@@ -74,7 +75,7 @@ def jobs_in_held_slots(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 
 def release_finished(tx: Transaction) -> None:
-    """Examine each graph whose watched job has ended, and free its slot or its place in line if the graph is done.
+    """Free the slot or place in line of each graph whose watched job was its last to end.
 
     A graph that holds a slot and still has an unfinished job keeps the slot, and its row watches
     that job instead.
@@ -86,8 +87,8 @@ def release_finished(tx: Transaction) -> None:
         staged.run_slot_watches[number] = False
     finished = []
     for graph, holds_slot in tx.db.run_each("slots_watching", ended):
-        # For a graph in line, the watched job is the graph itself, so it has ended and has nothing
-        # left to run.
+        # A graph that is still in line watches its own job. That job ended before any step started,
+        # so there is no unfinished job to look for.
         remaining = tx.db.scalar("unfinished_job_of_graph", graph) if holds_slot else None
         if remaining is None:
             finished.append(graph)
@@ -103,8 +104,8 @@ def release(tx: Transaction, graphs: Sequence[int]) -> None:
         return
     freed = {slot for (slot,) in tx.db.run_each("delete_slots", graphs)}
     if freed and tx.staged.pinned:
-        # While a run holds a slot, its finished parent jobs are pinned, which exempts them from
-        # deletion by retention.
+        # Some finished jobs of these runs were exempt from retention (pinned) while the runs held
+        # their slots. Retention may now delete them.
         pinned = {number for (number,) in tx.db.run_each("pinned_jobs_of_graphs", graphs)}
         if pinned:
             pins.unpin(tx, sorted(pinned))
@@ -114,7 +115,7 @@ def release(tx: Transaction, graphs: Sequence[int]) -> None:
 
 
 def review(tx: Transaction, task: ReviewSlots) -> None:
-    """Apply a template's edited limit to one page of waiters, and leave the next page to a deferred task.
+    """Apply a template's edited limit to one page of waiters, and defer the next page.
 
     If the template no longer has a limit, its waiters all start. Otherwise they get whatever slots
     are free under the new limit. The waiters can be in many lines, because each concurrency key has
@@ -133,12 +134,12 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
         if template == task.template and not holds_slot
     }
     limits = CurrentLimits(tx.db)
-    # `max_holders` returns None only if the template exists and has no limit. It returns
-    # `own_limit` for a deleted template, so any number will do for this test.
+    # `max_holders` returns None if the template exists and has no limit. `own_limit` is its
+    # fallback for a deleted template. Only None matters here, so the 1 is arbitrary.
     is_limit_removed = bool(waiters) and limits.max_holders(task.template, own_limit=1) is None
     if is_limit_removed:
-        # Take the waiters out of line. Granting them slots could stall behind other templates' runs
-        # in a shared line.
+        # These runs no longer need slots, so take them out of line. If they stayed, they could be
+        # stuck behind the runs of other templates that share the line.
         release(tx, list(waiters))
         tx.staged.graph_nodes.update(waiters)  # These nodes are examined and started later.
     else:

@@ -57,13 +57,15 @@ class Task(NamedTuple):
 def _needs_step_outcomes(job: Job, step: Step) -> bool:
     """Return whether a node is a graph that must read the outcomes of its steps.
 
-    It needs them to start, and again once its unfinished steps are so few that they may all be
-    clean-up steps. Only then can it begin to clean up, or finish.
+    A graph reads them when it starts. After that, it needs them only to begin its clean-up or to
+    finish, and neither can happen while an ordinary step is unfinished. The read is therefore
+    skipped while the graph has more unfinished steps than it has clean-up steps.
     """
     if step.kind not in _OWNERS:
         return False
     is_unstarted = bool(job.graph_flags & UNRESOLVED)
-    # `pending` has one extra count, so that only the broker can finish the graph.
+    # `pending` is the number of unfinished steps plus one. The extra count keeps the graph from
+    # being queued for a worker, as an ordinary parent is when its count reaches zero.
     unfinished_steps = job.pending - 1
     return is_unstarted or unfinished_steps <= step.cleanup_steps
 
@@ -77,9 +79,9 @@ def _is_running_items(loop: Job) -> bool:
 class Wave:
     """One pass over a set of graph nodes. It plans a task for each node, loads what the tasks need, and runs them.
 
-    A wave has a budget, in units of work. `graph_nodes` is the set of nodes that later waves must
-    examine, and the nodes that do not fit are left there. An owner is a node that contains steps: a
-    root, or a step that runs a template.
+    A wave has a budget, in units of work. Nodes that do not fit are added to
+    `tx.staged.graph_nodes`, the set of nodes that a later wave will examine. An *owner* is a
+    graph's own node, which is either a root or a step that runs a template.
     """
 
     def __init__(self, tx: Transaction, numbers: list[int], units: int) -> None:
@@ -104,13 +106,13 @@ class Wave:
         dependency_rows = tx.db.run_each("dependency_outcomes", dependents) if dependents else []
         self._dependencies = graph_rows.outcomes(dependency_rows)
         self._children = graph_rows.outcomes([*step_rows, *item_rows])
-        # The steps that a completed step, other than a clean-up step, depends on. A graph's default
-        # result leaves them out.
+        # A graph's default result includes only its last completed steps. These steps are not last,
+        # because a completed step depends on them. Clean-up steps do not count as dependents.
         self._with_completed_dependent = {
             number for _, number, *_, completed_dependent in step_rows if completed_dependent
         }
-        # An approval stores the signals that it has received as checkpoints. `durable` means that
-        # it has some.
+        # An approval is a SIGNAL step, which stores the signals that it receives as checkpoints. A
+        # job's `durable` flag is set once it has a checkpoint.
         signalled = [
             number
             for number in numbers
@@ -140,8 +142,8 @@ class Wave:
             try:
                 task.act({outcome.name: results[outcome.number] for outcome in task.inputs})
             except expansion.Blocked:
-                # The node's template needs a unique key that an unfinished bulk add has
-                # reserved. Use up the budget, so that a later wave runs this task and the rest.
+                # The node's template needs a unique key that an unfinished bulk add has reserved.
+                # Mark the budget as spent, which leaves the remaining tasks to a later wave too.
                 self._spent = self._units
                 tx.staged.graph_nodes.add(task.job.number)
             except SubstitutionError as error:
@@ -192,8 +194,9 @@ class Wave:
     def _cancel_descendants_of_unrun_steps(self) -> None:
         """Cancel the nodes that are still waiting to run below a step that this wave has ended.
 
-        A retry resets a step together with its descendants, which are then held until the step
-        lets them run. If the step is skipped or fails instead, they would wait forever.
+        This happens after a retry, which resets a step together with its descendants. The
+        descendants wait for the step to start. If the step is skipped or fails instead, they would
+        wait forever.
         """
         # `pending` is the number of unfinished children plus one.
         ended = [
@@ -205,7 +208,8 @@ class Wave:
             for job in subtrees.descendants(self._tx, parent)
             if job.is_held
         }
-        # Their own changes in this wave must not revive them.
+        # Drop this wave's other changes to these nodes, so that none of them undoes the
+        # cancellation.
         self._changes = [change for change in self._changes if change.job.number not in abandoned]
         cancelled = (
             lifecycle.cancel(job, "its step did not run", self._tx.now_ms)
@@ -254,12 +258,13 @@ class Wave:
         if job.is_stopping:
             is_unstarted_graph = job.graph_flags & OWNER
             if is_unstarted_graph:
-                # The graph was stopped before it started. Start it anyway, or its children could
-                # never finish.
+                # The graph was stopped before it started. Its children, such as clean-up steps,
+                # cannot proceed until it has started, so start it anyway to let them finish.
                 return Task(job, lambda _: self._open(job, node, parameters=b""))
             return self._plan_stop(job)
         if step.in_loop:
-            # An item that runs a template waits until its loop has started it.
+            # This item of a loop runs a template. The loop sets `started_at_ms` when the item's
+            # turn comes, and until then there is nothing to do.
             return Task(job, lambda _: self._open_item(job, node)) if job.started_at_ms else None
         referenced_steps = {*step.uses, *step.reads}
         inputs = [
@@ -441,7 +446,8 @@ class Wave:
         tolerates_failures = len(failed) <= (step.max_failures or 0)
         results: list[Outcome] = []
         if tolerates_failures and step_rules.array_bytes(completed) <= MAX_RESULT_BYTES:
-            # Step names cannot contain a dot, so these names are distinct from those of the inputs.
+            # The task receives the items' results and the `inputs` in one mapping, by name. Prefix
+            # each item's name with a dot, which no step name contains, so that they cannot collide.
             results = [item._replace(name=f".{item.name}") for item in completed]
         finish = partial(self._finish_items, job, node, items)
         first_failure = [item.number for item in failed[:1]]  # Its job supplies the loop's error.
@@ -532,7 +538,7 @@ class Wave:
         if not added_count:
             # The existing children may all have finished, so let a later wave check the graph.
             self._tx.staged.graph_nodes.add(job.number)
-        # The unfinished ones were waiting for the graph to start, and can now proceed.
+        # Any unfinished children were waiting for the graph to start, and can now proceed.
         self._tx.staged.graph_nodes.update(
             child.number for child in existing_children if child.unfinished
         )
@@ -588,11 +594,11 @@ class Wave:
         """Give a loop's next items their payloads and let them run, until the budget is spent.
 
         `due` maps each item's job number to its index in the loop's list, as a string. `results`
-        are those of the steps that the loop refers to. UNRESOLVED marks an item whose payload has
-        not been built yet.
+        has the results of the steps that the loop refers to, by name. An item has the UNRESOLVED
+        flag until its payload has been built.
         """
         step = graph.step_of(node)
-        # These two are loaded when the first item needs them.
+        # `values` and `sources` are loaded when the first item needs them.
         values: list[msgspec.Raw] = []
         sources: Sources | None = None
         for number, index in due.items():
@@ -605,7 +611,7 @@ class Wave:
                     sources = sources or self._with_outcomes(job, step, results)
                     values = values or step_rules.items_of(step, sources)
                     item_value = Source(bytes(values[int(index)]))
-                    # References to the item's own value use the empty name.
+                    # A reference to the current item is looked up under the empty name.
                     with_item = {**sources, "": item_value}
                     payload = references.resolve(
                         payload, with_item, self._tx.limits.max_payload_bytes

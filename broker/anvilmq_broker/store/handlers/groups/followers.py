@@ -18,8 +18,8 @@ from anvilmq_broker.store.transaction import Transaction
 def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) -> list[DeliveryRow]:
     """Return up to `limit` followers, taking one from each group in turn.
 
-    `heads` must be all of the due jobs at the most urgent priority, so that no follower overtakes
-    another job.
+    `heads` must contain every due job of the queue's most urgent priority. Otherwise a follower
+    could start ahead of a job that should run first.
     """
     groups = group_rows.load(
         tx.db, queue.id, tx.controls(queue).settings, [h.group_id for h in heads if h.group_id]
@@ -46,7 +46,8 @@ def find(tx: Transaction, queue: Queue, heads: list[DeliveryRow], limit: int) ->
     interleaved = [row for turn in turns for row in turn if row is not None]
     followers = interleaved[:limit]
     if followers:
-        # Let them run together, even if they were queued while their group's concurrency was 1.
+        # A job that was queued while its group's concurrency was 1 has the `solo` flag. A unique
+        # index allows only one active solo job per group, so clear the flag.
         tx.db.run_each("clear_solo", [row.number for row in followers])
     return followers
 

@@ -1,8 +1,8 @@
 """Keeps each unblocked group's next job (its head) in the ready queue, and other grouped jobs out (rule 3.6).
 
-Handlers only record which groups they touched. `refresh` then recomputes those groups from their
-jobs, with a fixed number of statements per queue. There is no lock that a crash or a removal could
-leave behind.
+Command handlers only record which groups they changed. `refresh` then recomputes the state of those
+groups from their jobs, with a fixed number of statements per queue. Because the state is
+recomputed, a crash or a deleted job cannot leave a group locked.
 """
 
 from __future__ import annotations
@@ -96,7 +96,10 @@ def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
 def apply_settings(
     tx: Transaction, queue: Queue, before: QueueSettings, after: QueueSettings
 ) -> None:
-    """Update the groups that a change to their queue's settings affects. The new settings must already be staged."""
+    """Update the groups that a change to their queue's settings affects.
+
+    The new settings must already be staged in `tx`.
+    """
     rate_changed = after.group_rate_limit != before.group_rate_limit
     if rate_changed:
         tx.db.run("refill_group_buckets", queue.id, tx.now_ms)
@@ -210,8 +213,9 @@ def _recompute(
 ) -> bool:
     """Update the groups, and return whether any of them queued its next job.
 
-    `changes` holds the change in each group's number of unfinished jobs. `starts` holds how many
-    jobs each group just started, and its new sequence number in the ready queue.
+    Both mappings are keyed by group ID. `changes` holds the change in the group's number of
+    unfinished jobs. `starts` holds the number of jobs that the group has just started, and the
+    group's new position in the ready queue. It is empty if no jobs were started.
     """
     groups = list(group_rows.load(tx.db, queue.id, tx.controls(queue).settings, list(changes)))
     for group in groups:

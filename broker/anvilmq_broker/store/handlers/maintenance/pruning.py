@@ -1,10 +1,12 @@
 """Deletes expired rows in bounded passes.
 
-A child is kept until its parent completes or is deleted, because the parent may be retried (rule
-1.12). A job that halts its group is kept until the group is resumed. When a pass finds such a job,
-it pins the job, which removes it from the retention indexes. The exception is a failed child that
-is marked as expendable, which stops blocking its parent. The parents inside a nested graph are kept
-until it frees its slot, because only their edges lead to its unfinished jobs.
+Three kinds of expired job are still needed. A pass *pins* them, so that later passes skip them.
+
+- A child is kept until its parent completes or is deleted, because the parent may be retried (rule
+  1.12). The exception is a failed child with the `anvilmq-expendable` header.
+- A job that halts its group is kept until the group is resumed.
+- In a nested run that holds a concurrency slot, each job that has children is kept. The broker
+  follows these parent-child links to find out whether the run still has unfinished jobs.
 """
 
 from __future__ import annotations
@@ -160,16 +162,16 @@ def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
 
 
 def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
-    """Delete the expired jobs that nothing needs, and pin the others, so that later passes skip them.
+    """Delete the expired jobs that nothing needs, and pin the others.
 
     Return the number of deleted jobs, and whether their deletion unpinned any of their children.
     """
     deleted: list[int] = []
     needed: list[int] = []
-    # Deleted jobs whose custom IDs or results are copied for the event log.
+    # The deleted jobs whose custom IDs or results must be copied, because the event log needs them.
     remembered: list[int] = []
-    # `is_needed` does not cover the parent jobs inside a nested run that holds a concurrency slot.
-    # They must stay too, because the run finds its unfinished jobs through them.
+    # Find the parent jobs inside nested runs that hold a concurrency slot. They must be kept too,
+    # but the rows' `is_needed` column does not check for them.
     in_slots: set[int] = set()
     if tx.has_run_slots:
         candidates = [number for number, is_needed, *_ in rows if not is_needed]

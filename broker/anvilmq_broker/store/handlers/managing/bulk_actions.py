@@ -55,8 +55,8 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     if command.action in _QUEUE_ACTIONS and not _exists(tx, command.filter.queue):
         return Applied(rejections.queue_not_found(command.filter.queue), [])
     if command.dry_run:
-        # A dry run may exceed MAX_JOBS because counting is cheap, unless `skip_compensated` makes
-        # it examine each job.
+        # Counting is cheap, so a dry run is not capped at MAX_JOBS. With `skip_compensated` it must
+        # examine each job, so the cap applies.
         limit = min(command.limit, MAX_JOBS) if command.skip_compensated else command.limit
         selection = bulk_selection.select(tx, command, limit)
         if command.action in (BulkAction.RETRY, BulkAction.REDRIVE):
@@ -143,8 +143,8 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     """
     trees, cursor = selection.load_subtrees(tx)
     selected = trees.tops  # The selected jobs that fit in this batch.
-    # Matching descendants join their parent's batch. Otherwise the parent could run before they
-    # were retried.
+    # Add the descendants that match the filter to this batch. If they were left for a later batch,
+    # their parent could run again before they did.
     matching = {job.number for job in selected}
     descendants = sorted(trees.parents.keys() - matching)
     matching.update(child.number for child in _retryable(tx, command, selection, descendants))
@@ -157,8 +157,8 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
     if first_graph_node is not None:
         # End this batch just before that node.
         return _retry(tx, command, selection.before(first_graph_node.number))
-    # Any remaining graph was called by a handler. Leave its jobs out, because the plan for its
-    # caller covers them.
+    # No selected job is in a graph, so any graph among the descendants was called by a durable
+    # handler. Leave its jobs out, because retrying that handler also retries its failed calls.
     in_graphs = _jobs_in_graphs(trees)
     jobs = [job for job in jobs if job.number not in in_graphs]
 
@@ -174,9 +174,9 @@ def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied
         # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     if isinstance(plan, Rejection):
-        # Each job could be retried alone, but the jobs that they called compete for a key or a
-        # concurrency slot. Shrink the batch to the oldest job, and skip that job if it is still
-        # refused.
+        # Each job passed the checks alone, so the conflict is between jobs: their called jobs need
+        # the same key or concurrency slot. Try again with only the oldest selected job. If the
+        # batch already has only that job, report it as skipped.
         if len(selected) > 1:
             return _retry(tx, command, selection.before(selected[1].number))
         return Applied(_result(0, trees, {selected[0].number: plan}, cursor), [])
@@ -286,7 +286,8 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
 
     A follow-up is a job in a dead-letter queue that reports a failed job. Two kinds are skipped:
 
-    - A workflow has already handled the failure. A dry run lists these failed jobs in `handled`.
+    - The failure was already handled, for example because a durable handler caught it. A dry run
+      lists these failed jobs in `handled`.
     - `skip_compensated` is set, and the failed job may have undone its work. The result lists
       these failed jobs in `ids`.
     """
@@ -343,7 +344,7 @@ def _promote(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
 
 
 def _cancel(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Cancel the selected jobs. Those that were already asked to stop are skipped, unless the command forces it.
+    """Cancel the selected jobs. Without `force`, skip those that were already asked to stop.
 
     A jobless node is one that no worker runs, such as a graph or a loop. Its descendants must be
     cancelled with it.
@@ -367,7 +368,8 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
     permission for the queue of any of its steps.
     """
     trees, cursor = selection.load_subtrees(tx)
-    # Reuse the check for deletions. `force=True` turns off all of it except for queue access.
+    # Find the jobs that have a descendant in a queue that the caller cannot access. `find_blocked`
+    # is meant for deletions, but with `force=True` it checks only queue access.
     unauthorized = removals.find_blocked(trees, command.filter.allowed, force=True)
     blocked = {
         job.number: unauthorized[job.number]

@@ -145,7 +145,11 @@ def without_compensated(tx: Transaction, command: BulkBatch, jobs: Sequence[_Job
 def later_steps(
     tx: Transaction, jobs: Sequence[Job], restarted: Container[int] = ()
 ) -> tuple[str, ...]:
-    """Return the steps to warn about when these jobs are retried by ID. The `restarted` jobs forget their steps."""
+    """Return the names of the steps that durable handlers completed after these jobs failed.
+
+    A retry warns about such steps, because they may have undone earlier work, as a refund does. The
+    jobs in `restarted` need no warning, because they repeat all of their work.
+    """
     by_job = _find_later_steps(tx, [job for job in jobs if job.durable or job.flow], restarted)
     names = dict.fromkeys(name for number in sorted(by_job) for name in by_job[number])
     return tuple(names)[:_MAX_LATER_STEPS]
@@ -156,13 +160,14 @@ def _find_later_steps(
 ) -> dict[int, list[str]]:
     """Return, by job number, the steps that a related durable handler completed after a failure.
 
-    Such steps may have undone work that a retry relies on. The handler can be the job's own, that
-    of a failed descendant, or that of a caller. Handlers in `restarted` are ignored, because they
-    lose their saved steps.
+    Such steps, for example a refund, may have undone work that a retry will not repeat. A handler
+    is related to a job if it runs the job itself, runs a failed descendant, or called the job or
+    one of its ancestors. The jobs in `restarted` are ignored, because they repeat all of their
+    work.
     """
     handlers: dict[int, Job] = {}
-    # Each entry has the numbers of a job, of a related handler's job, and of that handler's call
-    # that leads to the job. The call is 0 if the handler is not a caller.
+    # Each entry has three job numbers: one of `jobs`, a related durable job, and the job that the
+    # durable job called. The third is 0 unless the two are related through a call.
     related: list[tuple[int, int, int]] = []
 
     # Find the failed or cancelled durable jobs among each job and its descendants.

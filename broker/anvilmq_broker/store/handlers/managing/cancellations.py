@@ -57,7 +57,10 @@ def cancel_job(tx: Transaction, command: CancelJob) -> Applied:
 
 
 def cancel_calls(tx: Transaction) -> list[Effect]:
-    """Cancel the called jobs that compensating handlers have asked to stop, and their descendants (rule 10.10)."""
+    """Cancel the called jobs in `tx.staged.cancelled_calls`, and their descendants (rule 10.10).
+
+    A durable handler asks for this when it compensates, to stop the jobs that it had called.
+    """
     numbers = tx.staged.cancelled_calls
     tx.staged.cancelled_calls = []
     effects: list[Effect] = []
@@ -68,7 +71,8 @@ def cancel_calls(tx: Transaction) -> list[Effect]:
         trees = subtrees.load(tx, called)
         _, _, new_effects = cancel_all(tx, trees.jobs, "the job that called it was cancelled")
         effects += new_effects
-        # One load may cover only the first few jobs, which it returns as `tops`.
+        # A load is limited in size, so it may cover only the first few jobs. `tops` lists those
+        # jobs, and the next round loads the rest.
         numbers = [job.number for job in called[len(trees.tops) :]]
     return effects
 
@@ -84,7 +88,9 @@ def cancel_all(
     timed_out: bool = False,
     reasons: Mapping[int, str] | None = None,
 ) -> tuple[int, int, list[Effect]]:
-    """Cancel jobs in order. Parents must come first, so that they do not react to their children's cancellation.
+    """Cancel jobs in order.
+
+    Parents must come first, so that they do not react to the cancellation of their children.
 
     Args:
         causes: If newer runs replace the jobs, the replacing run for each job number.
@@ -115,8 +121,8 @@ def cancel_all(
         caused_by = causes[job.number] if causes else None
         missed_deadline = timed_out and job.number == target
         if job.number in waiting:
-            # There is no change if the node is already stopping or cleaning up, but it still counts
-            # as signalled.
+            # `stop` returns None if the node is already stopping or cleaning up. Such a node still
+            # counts as asked to stop (`signalled`).
             change = cleanup.stop(
                 current,
                 reason,
@@ -155,9 +161,10 @@ def _spare_cleanup(
 ) -> tuple[set[int], dict[int, int]]:
     """Decide which jobs a cancellation spares, and which graphs and loops must wait to end.
 
-    Clean-up steps and their descendants are spared, and keep running. A graph or loop must wait
-    if it contains such a step. It must also wait for its running steps if an outer graph has
-    clean-up, because ending at once would let that clean-up start beside them.
+    Clean-up steps and their descendants are spared, and keep running. A graph or loop that contains
+    a clean-up step ends only after that step. If an outer graph has clean-up steps, a cancelled
+    graph or loop also waits for its own running steps to stop. Otherwise the outer clean-up would
+    start while those steps were still running.
 
     Args:
         jobs: The jobs being cancelled, with parents before their children.
@@ -181,8 +188,8 @@ def _spare_cleanup(
     spared, waiting = cleanup.spare(jobs, parents, target, flows_with_cleanup)
     definitions = graph_rows.definitions(tx.db, sorted(waiting)) if waiting else {}
     steps = {number: graph.step_of(node) for number, node in definitions.items()}
-    # A graph that is still waiting for its concurrency slot has nothing to undo, so decide again
-    # without its jobs.
+    # A graph that is still waiting for its concurrency slot has run no step, so it needs no
+    # clean-up. Repeat the decision without that graph and its descendants.
     if unstarted := _jobs_without_slot(jobs, parents, steps):
         started = [job for job in jobs if job.number not in unstarted]
         spared, waiting = cleanup.spare(started, parents, target, flows_with_cleanup)
@@ -190,9 +197,9 @@ def _spare_cleanup(
     has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared)
     target_waits_without_limit = limits.get(target) == 0
     if timed_out and target_waits_without_limit and not has_own_cleanup:
-        # The target waits only so that an outer graph's clean-up starts after the target's steps
-        # have stopped. Without a limit, a step that never stops would keep it waiting forever, so
-        # it uses the longest limit in its flow.
+        # The target has no clean-up of its own, and so no time limit for this wait. A step that
+        # never stopped would then delay the outer graph's clean-up forever. To prevent that, use
+        # the longest clean-up time limit in the flow.
         flow = min(flows_with_cleanup)  # There is only one, as all the jobs are in the target.
         limits[target] = _longest_cleanup_limit_ms(tx, flow)
     return spared, limits
@@ -221,7 +228,7 @@ def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 def _jobs_without_slot(
     jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, Step]
 ) -> set[int]:
-    """Return the numbers of the graphs that have a concurrency limit and have not started, and of their descendants.
+    """Return the numbers of the unstarted graphs that need a slot, and of their descendants.
 
     `jobs` must list parents before their children.
     """

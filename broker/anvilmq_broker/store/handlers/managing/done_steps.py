@@ -81,9 +81,9 @@ def obstacle_of(job: Job) -> str | None:
         return "it is not a step of a graph; retry it instead"
     if not job.terminal:
         return "it has not finished; wait for it, or cancel it first"
-    # UNRESOLVED means that the graph has not given the step its inputs since a retry restarted it.
-    # Attempts from before that restart do not count, because the step could otherwise bypass an
-    # approval that it must wait for again.
+    # Only a step that has been attempted can be marked. If a retry restarts a step, the step is
+    # UNRESOLVED until its graph lets it run, and its older attempts do not count. Otherwise a user
+    # could mark it as done to bypass an approval that it is waiting for again.
     if not job.starts or job.graph_flags & UNRESOLVED:
         return "it was not attempted; retry the flow instead"
     return None
@@ -118,8 +118,8 @@ def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> boo
 def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Effect]:
     """Mark steps as completed, with a note that says who did it, and return the effects.
 
-    A retry has just reset the steps. `steps` are their jobs from before that, which still have
-    their errors and times.
+    A retry has just reset these steps in the database. `steps` holds copies from before the reset,
+    which still have their errors and times.
     """
     note = f"marked as done by {done.token_name}" if done.token_name else "marked as done"
     if done.result:

@@ -115,13 +115,14 @@ class StoredGraph:
     def plan(
         self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False
     ) -> Reset | Rejection:
-        """Decide which jobs a retry resets and which it deletes, or return a rejection. This writes nothing.
+        """Decide which jobs a retry resets and which it deletes, without writing anything.
 
         Args:
             targets: The finished steps and items to retry. Passing a graph's root retries all of
                 its failed steps.
             allowed: The queue patterns that the caller may access, or None for all queues.
-            restart: Whether the targets start from scratch, like the steps downstream of them.
+            restart: Whether the targets start from scratch. Later steps that depend on them
+                always do.
         """
         if (rejection := self._check_queues(allowed)) is not None:
             return rejection
@@ -184,7 +185,7 @@ class StoredGraph:
         return [job for job in candidates if _has_progressed(job)]
 
     def _nesting_steps(self, templates: Mapping[int, Template | None]) -> dict[int, list[int]]:
-        """Map each root that has no template of its own to those of its steps that may run one.
+        """Map each graph that was added without a template to its steps that may run a template.
 
         `templates` has the template of each resumed graph, or None, by job number.
         """
@@ -212,8 +213,8 @@ class StoredGraph:
             return reset
         resumed = {job.number for job in reset.jobs} - reset.restarted.keys()
         for name, step in steps.items():
-            # If an earlier step runs again, this one's inputs may change, so it would have to start
-            # from scratch.
+            # If the retry reruns a step that this one depends on, this step's inputs may change. It
+            # must then run again from scratch, so it cannot be marked as done.
             if step.number not in resumed:
                 return done_steps.rejection_for(
                     name, "the retry repeats a step before it; repair that step first"
@@ -272,14 +273,14 @@ class StoredGraph:
     def _choose(self, targets: Sequence[Job]) -> set[int]:
         """Return the numbers of the nodes that must run again.
 
-        These are the targets themselves, the failed nodes inside them, and, if a target is an item
-        of a loop, the items that the loop skipped. A root is normally left out, because only its
-        failed steps need to run.
+        These are the targets and the failed nodes inside them. If a target is an item of a loop,
+        the items that the loop skipped are added. A target that is a graph's root is normally left
+        out, because only its failed steps need to run.
         """
         non_roots = {job.number for job in targets if self._kind(job.number) is not StepKind.ROOT}
         chosen = non_roots | {number for job in targets for number in self._failures(job)}
-        # A root whose clean-up failed, or that was cancelled or timed out, may have no failed step,
-        # so it is included.
+        # Include a root after all if its clean-up failed, or if it was cancelled or timed out. It
+        # may have no failed step, and the retry would then have nothing to reset.
         chosen |= {
             job.number for job in targets if job.finish_reason == FinishReason.CLEANUP_FAILED
         }
@@ -314,8 +315,9 @@ class StoredGraph:
         for job in (*reset, *removed, *self._descendants(steps)):
             if job.state is State.ACTIVE:
                 return rejections.step_active(job, self._step_name(job.number))
-        # Deleting an unfinished clean-up step would abandon its work. A graph awaiting its slot has
-        # nothing to undo.
+        # An unfinished clean-up step must not be deleted, or its work would never be done. The
+        # exception is a step in a graph that is still waiting for a slot, because nothing has run
+        # there that needs cleaning up.
         awaiting_slot = [job.number for job in self.jobs.values() if job.awaits_slot]
         unstarted = _reachable(awaiting_slot, self._children)
         for job in removed:
@@ -329,12 +331,12 @@ class StoredGraph:
     ) -> dict[int, Template | None] | Rejection:
         """Return the template that each resumed graph switches to, by job number (rule 9.13).
 
-        A template can pin its runs, which then ignore later edits to it and its nested templates.
-        A graph inside a pinned run inherits that pin, and has nothing to switch to. Its value is
-        None, as is that of a graph without a template.
+        A run is *pinned* if its template has `updatePolicy: NewRuns`. It then keeps one revision of
+        that template and of each nested template. A graph inside a pinned run uses the outer run's
+        revisions, so its value is None. The value is also None for a graph without a template.
 
-        The retry is rejected if a run was started with a required version that is no longer
-        current, or if a pinned graph has yet to run a step that its template no longer defines.
+        The retry is rejected in two cases. A run required a template version that is no longer
+        current, or a pinned graph still has to run a step that has been removed from its template.
 
         Args:
             resumed: The nodes that the retry continues without restarting them.
@@ -413,7 +415,8 @@ class StoredGraph:
         has_steps = all(step in self.jobs for step in steps_of_completed)
         # A jobless node, such as a graph or a loop, has no handler and runs from its definition.
         has_definitions = all(job.number in self._step_infos for job in path if job.is_jobless)
-        # A whole path ends at the flow's root (level 1), or at a job that a durable handler called.
+        # The path should end at the flow's root (level 1), or at a job that a durable handler
+        # called. If it ends anywhere else, an ancestor has been deleted.
         outermost = path[-1]
         has_ancestors = outermost.level == 1 or outermost.called
         if has_steps and has_definitions and has_ancestors:
@@ -514,20 +517,20 @@ class StoredGraph:
         )
 
     def _start_options(self, job: Job) -> Gate:
-        """Return the delay, expiry and LIFO options that apply when its graph lets a restarted job run.
+        """Return the delay, expiry and LIFO options that apply when a restarted job is queued.
 
-        A step takes them from its stored definition. Any other job keeps those that it still has,
-        or else the defaults.
+        A step takes them from its stored definition. Any other job uses the options in `job.gate`,
+        or the defaults if it has none.
         """
         if job.number in self._step_infos:
             return Gate(*self._step_infos[job.number].gate)
         return job.gate or Gate()
 
     def _keeps_old_result(self, number: int) -> bool:
-        """Return whether a completed node would only return its old result again, unless it starts from scratch.
+        """Return whether a completed node must start from scratch to produce a new result.
 
-        A loop or a nested run would reuse its children's results, and a durable handler would reuse
-        its saved steps.
+        If it only resumed, a loop or a nested run would reuse its children's results, and a durable
+        handler would reuse its saved steps.
         """
         if number in self._marked_done:
             return False

@@ -53,9 +53,9 @@ def skipped_failures(
 
     Returns:
         Two mappings from a letter's number to the failed job that it reports. The first has the
-        failures that a workflow has already handled. Only a dry run fills it, because a real run
-        checks each letter in `redrive_job`. The second has the jobs that may have undone their
-        work, and is filled only if the command sets `skip_compensated`.
+        failures that were already handled, for example by a durable handler that caught them. Only
+        a dry run fills it, because a real run checks each letter in `redrive_job`. The second has
+        the jobs that may have undone their work, and is filled only with `skip_compensated`.
     """
     needs_check = command.skip_compensated or command.dry_run
     if not needs_check or not letters:

@@ -61,8 +61,9 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     # still held.
     effects += progress.advance(tx)
     retried = tx.load(command.ref)
-    # The job is gone if it was the root of a template's tree of jobs, because a restart deletes
-    # that tree and creates it again. Report it as waiting for its children.
+    # The retry may have deleted the job. If a step runs a template that is a tree of jobs,
+    # restarting the tree's root deletes the tree, and the step creates a new one. Report the job as
+    # waiting for its children in that case.
     state = retried.state if retried else State.WAITING_CHILDREN
     return Applied(
         RetriedJob(state, later_steps, plan.pinned_templates, plan.slots.warnings), effects
@@ -152,10 +153,11 @@ def _other_failed_steps(plan: Plan) -> list[Job]:
 
 
 def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
-    """Apply a checked plan and return its effects. `options`, such as `reset_attempts`, go to `lifecycle.retry`.
+    """Apply a checked plan and return its effects. `options` are passed to `lifecycle.retry`.
 
     This stores the runs' new concurrency limits and requeues the jobs of each reset. It then takes
-    a concurrency slot for each run that cannot queue for one, because a job in it starts at once.
+    a concurrency slot for each run in `plan.slots.taken`. Those runs cannot wait in line for a
+    slot, because they contain a retried job that starts at once.
     """
     effects: list[Effect] = []
     retry_slots.renew(tx, plan.slots.renewals)
@@ -167,8 +169,8 @@ def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
             # changed them.
             jobs = tx.load_many([job.number for job in jobs])
         if len(jobs) == 1 and jobs[0].on_hold:
-            # A durable job on hold is always alone in its reset. It has not finished, so it is
-            # restarted instead.
+            # A held durable job has not finished, so `_requeue` does not apply to it. A plan that
+            # restarts a held job resets no other job.
             effects += holds.restart(tx, jobs[0])
         else:
             effects += _requeue(tx, jobs, reset, plan, options)
@@ -182,8 +184,9 @@ def apply(tx: Transaction, plan: Plan, **options: bool) -> list[Effect]:
 def _discard_progress(tx: Transaction, reset: Reset) -> list[Effect]:
     """Discard the stored state that a reset's jobs must not reuse, and return the effects.
 
-    Restarted jobs lose their children, steps, checkpoints and concurrency slots. Resumed graphs
-    switch from their old template revisions to the current ones.
+    A retry either restarts a job from scratch or resumes it. Restarted jobs lose their children,
+    steps, checkpoints and concurrency slots. Resumed graphs switch to the current revisions of
+    their templates.
 
     Jobless nodes, such as approvals, are those that no worker runs. They lose their signals and
     decisions even if they are not restarted, so an approval is asked for again.
@@ -233,10 +236,10 @@ def _requeue(
     """
     if not jobs:
         return []
-    # Discard the failures that durable handlers have saved. This also returns the child jobs that
-    # they called.
+    # Discard the failures that durable handlers have saved. `called` holds the numbers of the child
+    # jobs that those handlers called.
     called = failures.reset(tx, jobs)
-    # A pin exempts a finished job from retention.
+    # A finished job may be pinned, which exempts it from retention. An unfinished job needs no pin.
     pins.unpin(tx, sorted(job.number for job in jobs))
     changes = saving.ChangeBuffer(tx, jobs)
     pending = _wait_for_children(tx, jobs, called, changes)

@@ -1,7 +1,8 @@
 """Decides what a retry does, without changing anything (rules 1.5, 9.9 and 10.6).
 
-Each kind of request chooses its jobs and describes them in `Reset`s. `build` then adds the failed
-calls, which are child jobs that a durable handler started and awaited, and checks the whole plan.
+Each kind of request chooses its jobs and describes them in `Reset` objects. A *call* is a child job
+that a durable handler started and awaited. `build` adds the calls whose failures made the chosen
+jobs fail, and checks the whole plan.
 
 A job has `graph_flags` only if it is a node of a graph (a DAG of steps). `allowed` lists the queue
 patterns that the request may access, or is None for all queues.
@@ -79,8 +80,8 @@ def for_job(tx: Transaction, command: RetryJob) -> Plan | Rejection:
         return rejections.job_not_found(command.ref)
     is_running = job.token is not None
     is_on_hold_and_idle = job.on_hold and not is_running
-    # `if_state` is the finished state that the job must be in, or 0 for any. A job on hold is
-    # unfinished, so it cannot meet such a condition.
+    # A request that sets `if_state` applies only to a job in that finished state. A job on hold is
+    # unfinished, so such a request is rejected below.
     if is_on_hold_and_idle and command.restart and not command.if_state:
         # An unfinished job still has its unique keys and its run's slot, so the checks in `build`
         # are not needed.
@@ -128,8 +129,8 @@ def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
     if (rejection := queue_scope.check(nodes, command.allowed)) is not None:
         return rejection
     first = nodes[0]  # This is the root, unless retention has deleted the root.
-    # If a handler called the first node, the flow counts as that deleted caller's tree, even if the
-    # node is a graph.
+    # If `first` was called by a handler, the real root was that handler's job, and has been
+    # deleted. Treat the flow as a tree of jobs then, even if `first` is a graph.
     is_tree = not first.graph_flags or first.called
     if is_tree:
         if command.done is not None:
@@ -266,8 +267,8 @@ def _plan_calls(
             reset = StoredGraph(tx, flow).plan(roots, allowed)
             if isinstance(reset, Rejection):
                 if reset.reason == "SCOPE_MISSING":
-                    # A call outside the token's queues is skipped, and its caller sees the same
-                    # failure again.
+                    # The token cannot access this graph's queues, so the graph is not retried. The
+                    # handler that called it will see the same failure again.
                     continue
                 return reset
             reset = _without_handled_calls(tx, reset)
@@ -295,7 +296,7 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
 
 
 def later_steps(tx: Transaction, plan: Plan) -> tuple[str, ...]:
-    """Return the names of the steps that durable handlers completed after the failure that is being retried (rule 10.6).
+    """Return the steps that durable handlers completed after the retried failure (rule 10.6).
 
     The user is warned about them. For example, a handler reserves stock, fails to charge, and
     releases the stock. The retry charges again, but does not reserve again, because that step's

@@ -1,10 +1,12 @@
 """Keeps a retry within the concurrency limits of the runs that it reopens (rule 9.14).
 
-A run is a graph that was started from a template. If the template has a limit, the run needs a
-slot, which is identified by the limit's digest. A retry reopens a finished run, which then queues
-for a slot again while its steps wait. However, a job or graph that a step's handler added or called
-would start immediately. A retry that repeats such work must therefore take the slot at once, or be
-refused.
+A run is a graph that was started from a template. If the template has a concurrency limit, the run
+needs a slot. Runs compete for the same slots if their limits have the same digest.
+
+Retrying a finished run *reopens* it. Normally the run waits in line for a slot again, and its steps
+wait with it. Only steps can wait, though. A job that a step's handler added or called starts as
+soon as it is retried. If a retry includes such a job, the run must take a slot at once, or the
+retry is rejected.
 """
 
 from __future__ import annotations
@@ -97,8 +99,9 @@ def _find_needed_slots(
         retried_graphs: The numbers of the graphs that are part of the retry.
 
     Returns:
-        The retried runs that must take a slot at once, by number, each with the first such job.
-        The second value has warnings about the other runs, whose jobs will run without a slot.
+        A mapping and a tuple of warnings. The mapping has the runs in `retried_graphs` that must
+        take a slot at once, each with the first of `handler_jobs` inside it. A run that is not
+        being retried takes no slot, so it gets a warning that its job will run without one.
     """
     needed: dict[int, Job] = {}
     warnings: dict[str, None] = {}  # An ordered set.
@@ -115,7 +118,10 @@ def _find_needed_slots(
 
 
 def _cannot_wait(job: Job) -> bool:
-    """Return whether a handler added or called this job, in which case no graph holds it back after a retry."""
+    """Return whether a handler added or called this job.
+
+    Such a job starts as soon as it is retried, because a graph can make only its own steps wait.
+    """
     has_parent = job.level > 1  # A root has level 1.
     # A child without `graph_flags` is not a step of a graph, so it counts as added by a handler.
     return has_parent and (job.called or not job.graph_flags)
@@ -157,7 +163,9 @@ class _Runs:
         jobs: Mapping[int, Job],
         allowed: list[str] | None,
     ) -> Rejection | None:
-        """Update `limits` and `renewals` with the current template limits, for reopened runs that need a slot again.
+        """Give each reopened run that needs a slot again its template's current limit.
+
+        This updates `limits`, and records each changed limit in `renewals`.
 
         Return a rejection if a limit cannot be rendered from a run's parameters.
         """
@@ -169,8 +177,8 @@ class _Runs:
                 by_template[run.template].append(number)
         for name, numbers in by_template.items():
             current = template_rows.find(db, name)
-            # The name may now belong to another team's template, whose slots this caller must not
-            # take.
+            # Keep the runs' old limits if the template is gone or the caller cannot access it.
+            # Another team may have reused the name, and this caller must not take its slots.
             if current is None or definition_scopes.check_template(db, name, allowed) is not None:
                 continue
             new_limits: Mapping[int, RunLimit | Rejection] = {}
@@ -226,7 +234,7 @@ class _Runs:
                 that would start immediately, which the rejection names.
             reopened: All the runs that the retry reopens. They compete for the same slots.
         """
-        # By slot, one entry for each run that wants it: how many holders that run's limit allows.
+        # For each slot, the capacity that each competing run's limit allows. The smallest applies.
         capacities_by_slot = defaultdict[str, list[int]](list)
         for number in {*needed, *reopened}:
             if limit := self.missing_slot(number):
@@ -290,8 +298,8 @@ def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str 
             continue
         for number in members:
             if old:
-                # Remove the old header, unless another run around this job has just moved to that
-                # slot and set it.
+                # Remove the old header. A job can be inside several nested runs, and one of the
+                # others may have just moved to this slot. `setdefault` keeps that run's header.
                 changes[number].setdefault(slot_rules.header_name(old), None)
             if new:
                 changes[number].update(slot_rules.header(new, run))

@@ -119,7 +119,9 @@ def _requeue_after_delay(tx: Transaction, changes: ChangeBuffer, refs: Sequence[
 def _postpone_timeouts(
     tx: Transaction, jobs: Mapping[int, Job], timed_out: Sequence[LeaseRef]
 ) -> dict[int, Job]:
-    """Mark timed-out attempts as stopping, without ending them, if their runs hold a slot. Return them by number.
+    """Keep timed-out attempts active if their runs hold a concurrency slot.
+
+    Their jobs are marked as `timed_out`, and returned by job number.
 
     Ending such an attempt could free the slot for another run while the handler is still running
     (rule 9.14).

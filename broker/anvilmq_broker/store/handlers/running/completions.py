@@ -24,8 +24,8 @@ _COMPLETED: Final = int(State.COMPLETED)
 class Completions:
     """Collects completions that can be written together, ahead of the other settlements.
 
-    Only a job's first settlement is eligible, so the outcome is the same as processing them all in
-    order.
+    If a batch settles the same job more than once, only the first settlement can be collected. The
+    outcome is then the same as if all settlements were processed in order.
     """
 
     def __init__(self, tx: Transaction) -> None:
@@ -45,8 +45,9 @@ class Completions:
         """Collect the settlements that can be completed in bulk, for `write` to store.
 
         Returns:
-            The new job state for each item, which is 0 if it was not collected, the indexes of the
-            items that need the general path, and the effects.
+            Three values. The first has each item's new job state, or 0 if it was not collected.
+            The second has the indexes of the uncollected items, which the caller must settle
+            through the general path. The third has the effects.
         """
         staged = self._tx.staged
         started_earlier = self._tx.cache.running
@@ -85,8 +86,8 @@ class Completions:
                 or (flags & schema.NODE and self._has_deferred_items)
             ):
                 # Either the token belongs to another job, or this is a node of a flow and an
-                # earlier settlement was left for the general path. That one may terminate this node
-                # or its parents, so they must stay in order.
+                # earlier settlement was not collected. The earlier settlement may terminate this
+                # node or its parents, so this completion must not overtake it.
                 deferred_indexes.append(index)
                 self._has_deferred_items = True
                 continue
@@ -154,10 +155,10 @@ class Completions:
 
 
 def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
-    """Tell the parents of completed flow jobs that they have fewer children to wait for, and return the effects.
+    """Reduce the pending counts of these completed jobs' parents, and return the effects.
 
-    This also lets retention delete the jobs' own children, and records the results of the runs
-    whose roots completed.
+    This also lets retention delete the completed jobs' children. If a completed job is the root of
+    a template's run, the run's outcome is recorded on the template.
     """
     db = tx.db
     pins.unpin_children(tx, numbers)
@@ -167,8 +168,9 @@ def _release_parents(tx: Transaction, numbers: list[int]) -> list[Effect]:
     # By parent: how many of its children completed, and the last one's position in `numbers`.
     completed_counts: dict[int, int] = {}
     last_positions: dict[int, int] = {}
-    # The final state of each job that may be the root of a run. The loop removes the jobs that a
-    # parent was waiting for, and `template_results.record` ignores any other job that is no root.
+    # If a completed job is the root of a run, its state is recorded on the run's template. The loop
+    # rules out the jobs that have a waiting parent. Some other non-roots may remain, which is
+    # harmless because `template_results.record` ignores them.
     possible_roots = dict.fromkeys(numbers, _COMPLETED)
     for parent, child in db.run_each("free_edges", numbers):
         possible_roots.pop(child, None)
