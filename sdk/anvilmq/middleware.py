@@ -13,7 +13,7 @@ __all__ = ["Enqueue", "Middleware"]
 
 
 class Middleware:
-    """Base class for middleware. Override the methods that you need, and call `Anvil.add_middleware`.
+    """Base class for middleware. Override what you need, and call `Anvil.add_middleware`.
 
     Each method returns a context manager, so it is usually a generator decorated with
     `contextlib.contextmanager`. One instance serves all threads and jobs.
@@ -32,7 +32,7 @@ class Middleware:
         return contextlib.nullcontext()
 
     def attempt(self, job: Job) -> AbstractContextManager[object]:
-        """Wrap an attempt, which consists of decoding the payload, calling the handler and encoding the result.
+        """Wrap an attempt: decoding the payload, calling the handler and encoding the result.
 
         This runs in the handler's process, thread and context. Raising an exception has the same
         effect as raising it in the handler. Suppressing the handler's exception completes the job
@@ -44,7 +44,9 @@ class Middleware:
         return contextlib.nullcontext()
 
     def attempt_async(self, job: Job) -> AbstractAsyncContextManager[object]:
-        """Wrap an attempt of an async handler. This calls `attempt` by default. Override it if you need to await.
+        """Wrap an attempt of an async handler.
+
+        This calls `attempt` by default. Override it if you need to await.
 
         Args:
             job: The running job.
@@ -52,7 +54,9 @@ class Middleware:
         return _as_async(self.attempt(job))
 
     def step_try(self, job: Job, name: str) -> AbstractContextManager[object]:
-        """Wrap one try of a durable handler's step. Raising an exception has the same effect as raising it in the step.
+        """Wrap one try of a durable handler's step.
+
+        Raising an exception has the same effect as raising it in the step.
 
         Args:
             job: The running job.
@@ -61,7 +65,9 @@ class Middleware:
         return contextlib.nullcontext()
 
     def step_try_async(self, job: Job, name: str) -> AbstractAsyncContextManager[object]:
-        """Wrap one try of an awaited step. This calls `step_try` by default. Override it if you need to await.
+        """Wrap one try of an awaited step.
+
+        This calls `step_try` by default. Override it if you need to await.
 
         Args:
             job: The running job.
@@ -70,9 +76,10 @@ class Middleware:
         return _as_async(self.step_try(job, name))
 
     def attempt_killed(self, job: Job, error: Exception) -> Exception | None:
-        """Handle an isolated attempt whose process ended before it could leave `attempt`.
+        """Handle an attempt whose child process crashed or was killed, under process isolation.
 
-        This runs in the worker's own process. Exceptions are logged.
+        The context manager from `attempt` died with the child, so it never got to exit. This
+        method runs in the worker's own process instead. Any exception that it raises is logged.
 
         Args:
             job: The job. Its `cause` is set if the worker killed the process, and None if the
@@ -80,20 +87,22 @@ class Middleware:
             error: A `HandlerCrashed` error, with the child's stack as a note if it is known.
 
         Returns:
-            An exception that ends the attempt as though the handler had raised it, such as `Fail`.
-            It is ignored if the job has a `cause`. With None, the attempt fails and is retried.
+            An exception that ends the attempt as though the handler had raised it, such as `Fail`,
+            or None to fail the attempt and retry it. If the worker killed the process, the job's
+            `cause` decides the outcome, and the return value is ignored.
         """
         return None
 
     def outbox_poll(self) -> AbstractContextManager[object]:
-        """Wrap one poll of an outbox relay, for example to keep its frequent queries out of traces."""
+        """Wrap one poll of an outbox relay, for example to keep its queries out of traces."""
         return contextlib.nullcontext()
 
     def flush(self) -> None:
-        """Send any buffered data, because the next job could kill the process that holds it.
+        """Send any data that the middleware has buffered, such as traces.
 
-        With process isolation, this runs in a background thread after each attempt, and is given
-        one second.
+        With process isolation, a child process calls this after each attempt, because the child
+        could be killed during its next job. The call runs in a background thread, and the child
+        waits up to one second for it.
         """
 
 

@@ -44,7 +44,7 @@ class Backoff(msgspec.Struct, frozen=True):
 
 
 class StepOptions(msgspec.Struct, frozen=True):
-    """The name of a step together with its own retry policy. Pass it to `Job.step` in place of the name.
+    """A step's name with its own retry policy. Pass it to `Job.step` in place of the name.
 
     Attributes:
         name: A name of up to 128 bytes that is unique within the job.
@@ -82,8 +82,8 @@ def exponential(
 
     Args:
         delay: The delay before the first retry.
-        max: The longest delay. Defaults to 5 minutes, or to `delay` if that is longer, so set it to
-            let a long delay grow.
+        max: The longest delay. Defaults to 5 minutes, or to `delay` if that is longer. A `delay` of
+            5 minutes or more therefore does not grow unless you set `max`.
         jitter: The largest fraction by which a delay is randomly shortened, from 0 to 1. Defaults
             to 0.25.
 
@@ -215,7 +215,7 @@ def apply(spec: types_pb2.JobSpec, options: Mapping[str, Any]) -> None:
 
 
 def to_policy(options: JobOptions) -> types_pb2.JobPolicy:
-    """Convert a queue's default job options to protobuf. Raises TypeError or ValueError if one is invalid."""
+    """Convert a queue's default job options to protobuf. Raises TypeError or ValueError."""
     if not isinstance(options, Mapping) or not options.keys() <= _POLICY_FIELDS.keys():
         raise TypeError(
             f"must be a mapping with keys from {', '.join(_POLICY_FIELDS)}, got {options!r}"

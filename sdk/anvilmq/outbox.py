@@ -56,7 +56,10 @@ _PAUSE_AFTER_FAILURE_S: Final = 1.0
 _STOP_WAIT_S: Final = 2.0
 _STAMP: Final = struct.Struct("<3sq")
 _STAMP_TAG: Final = b"\x81\xf1\x04"
-"""A row's job starts with the time of its write, as protobuf field 10000, which older relays ignore."""
+"""A row's job starts with the time of its write, as protobuf field 10000.
+
+Older relays ignore that field.
+"""
 _ROW_ERRORS: Final = (errors.InvalidArgument, errors.PermissionDenied, errors.Unimplemented)
 """The errors with which one bad row can fail a whole request."""
 _DAMAGED: Final = "the job column does not contain a valid job"
@@ -115,14 +118,17 @@ class Backlog(NamedTuple):
 
 
 def encode(spec: Spec[Any]) -> dict[str, Any]:
-    """Return the column values of a new row. Raise ValueError if the job's options could let it be added twice."""
+    """Return the column values of a new row.
+
+    Raise ValueError if the job's options could let a relay add it twice.
+    """
     # Run the app's middleware and encode the job, as an ordinary add does.
     with enqueuing(spec.ref.app.middleware, "add", [spec]) as (_, (prepared,)):
         prepared.require_single("an outbox")
         job = prepared.wire
     policy = job.policy
-    # `receipt_ttl_ms` is how long the broker remembers the idempotency key. The caller's value is
-    # kept only if the caller has also chosen the key.
+    # `receipt_ttl_ms` is how long the broker remembers the idempotency key. Use the outbox's
+    # default of one day, unless the caller has set both this time and a key.
     if not policy.HasField("receipt_ttl_ms") or not job.idempotency_key:
         policy.receipt_ttl_ms = _RECEIPT_TTL_MS
     if not job.idempotency_key:
@@ -136,10 +142,11 @@ def encode(spec: Spec[Any]) -> dict[str, Any]:
         raise ValueError(
             'receipt_ttl: an outbox needs at least "1h", because a relay can send a job again'
         )
-    # Start a background check that reports a row that no relay takes.
+    # Start a background thread that logs an error if rows wait too long for a relay.
     for relay in getattr(spec.ref.app, "relays", ()):
         relay._expect_relay()  # noqa: SLF001
-    # Rows with the same lane are sent in order. A group shares one, and any other job has its own.
+    # Rows with the same lane are sent in order. The jobs of a group share a lane, and a job without
+    # a group gets a random lane of its own.
     lane_key = f"{job.queue}/{job.group_id}".encode() if job.group_id else uuid.uuid4().bytes
     lane = hashlib.sha256(lane_key).hexdigest()
     encoded_write_time = _STAMP.pack(_STAMP_TAG, current_ms(spec.ref.app))
@@ -157,7 +164,11 @@ def current_ms(app: App) -> int:
 
 
 def _test_client(app: App) -> Client | None:
-    """Return the test environment's client. A producer that only writes rows needs no connection settings."""
+    """Return the test environment's client, or None outside a test.
+
+    This never creates a client, because a producer that only writes rows may have no connection
+    settings.
+    """
     client: Client | None = getattr(app, "_client", None)
     return client if client is not None and client.outlives_app else None
 
@@ -217,7 +228,10 @@ class Relay:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """Poll in a background thread until the block ends. A worker does this for each of its app's relays."""
+        """Poll in a background thread until the block ends.
+
+        A worker does this for each of its app's relays.
+        """
         stop = threading.Event()
         thread = self._watcher = threading.Thread(
             target=self._poll, args=(stop,), name="anvilmq-outbox", daemon=True
@@ -277,7 +291,7 @@ class Relay:
         )
 
     def _relay_new(self) -> int | None:
-        """Relay the oldest new rows, and return how many were added, or None if there were none to relay."""
+        """Relay the oldest new rows. Return how many were added, or None if there were no rows."""
         if not (rows := self._table.fetch_new(_BATCH_ROWS)):
             return None
         added = self._relay(rows)
@@ -320,7 +334,10 @@ class Relay:
     def _send_in_order(
         self, rows: list[Row], jobs: dict[int, types_pb2.JobSpec]
     ) -> tuple[list[int], dict[Row, errors.CallError]]:
-        """Return the added IDs and the rejected rows. The rows behind a rejected one in its lane are not sent."""
+        """Return the added IDs and the rejected rows.
+
+        Once a row is rejected, the later rows of its lane are not sent.
+        """
         specs = {row.id: self._spec(jobs[row.id]) for row in rows if row.id in jobs}
         if len(specs) == len(rows) > len({row.lane for row in rows}):
             try:
@@ -404,7 +421,10 @@ class Relay:
             )
 
     def _expect_relay(self) -> None:
-        """Check from a producer that some relay takes its rows, because a pool that has scaled to zero has none."""
+        """Start a thread in the producer that logs an error if no relay takes its rows.
+
+        Workers run the relays, so none is running while their pool is scaled to zero.
+        """
         if (self._watcher is None or not self._watcher.is_alive()) and not _test_client(self._app):
             self._watcher = threading.Thread(
                 target=self._watch, name="anvilmq-outbox-check", daemon=True

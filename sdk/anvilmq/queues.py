@@ -62,7 +62,9 @@ class QueueInfo(msgspec.Struct, frozen=True):
 
 
 class MetricPoint(msgspec.Struct, frozen=True):
-    """A queue's activity during the interval that begins at `at`. The 95th percentiles are within 20%.
+    """A queue's activity during the interval that begins at `at`.
+
+    The 95th percentiles are accurate to within 20%.
 
     Attributes:
         failed_attempts: The number of attempts that failed, timed out or stalled, whether or not
@@ -105,7 +107,7 @@ class Queue(BulkActions):
         return self._app.client.run(self._info).result()
 
     async def jobs(self, **options: Unpack[ListOptions]) -> list[JobInfo[Any, Any]]:
-        """List the queue's jobs. By default, this returns the 100 that were added last, newest first.
+        """List the queue's jobs. By default, return the 100 that were added last, newest first.
 
         Args:
             **options: The conditions, the limit and the order. See `ListOptions`.
@@ -155,7 +157,7 @@ class Queue(BulkActions):
         return self._app.client.run(self._update, settings, if_revision).result()
 
     async def reset(self) -> None:
-        """Restore the default settings, including the default retention. A manual pause stays in effect.
+        """Restore the default settings, including retention. A manual pause stays in effect.
 
         Raises:
             OwnedByCrd: A Kubernetes resource manages the settings.
@@ -168,7 +170,9 @@ class Queue(BulkActions):
         self._app.client.call(pb.ResetQueueResponse, pb.ResetQueueRequest(queue=self.name)).result()
 
     async def pause(self, reason: str = "") -> None:
-        """Stop delivering jobs. Workers finish the jobs that they have received, and new jobs can still be added.
+        """Stop delivering jobs.
+
+        Workers finish the jobs that they have received, and new jobs can still be added.
 
         Args:
             reason: A note to show in the queue's status, up to 1 KiB.
@@ -217,7 +221,9 @@ class Queue(BulkActions):
         return self._app.client.run(self._rate_limit_for, duration).result()
 
     async def metrics(self, *, since: Duration = "1h", step: Duration = "1m") -> list[MetricPoint]:
-        """Return recent throughput and latency. The broker keeps 24 hours of history until it restarts.
+        """Return recent throughput and latency.
+
+        The broker keeps 24 hours of history, and loses it when it restarts.
 
         Args:
             since: How far back to look.
@@ -238,7 +244,9 @@ class Queue(BulkActions):
         return Group(self._app, self.name, group_id)
 
     async def groups(self, *, prefix: str = "", blocked: bool = False) -> list[GroupInfo]:
-        """Return the groups that have unfinished jobs or settings, sorted by ID. An unknown queue has none.
+        """Return the groups that have unfinished jobs or settings, sorted by ID.
+
+        A queue that does not exist has no groups.
 
         Args:
             prefix: Only include IDs that start with this text.
@@ -282,7 +290,7 @@ class Queue(BulkActions):
         return await self._app.client.run(self._release_deduplication, id, job_id)
 
     def release_deduplication_sync(self, id: str, *, job_id: str | None = None) -> bool:
-        """Blocking version of `release_deduplication`, for code that is not running in an event loop."""
+        """Blocking version of `release_deduplication`, for code outside an event loop."""
         forbid_on_loop("release_deduplication")
         return self._app.client.run(self._release_deduplication, id, job_id).result()
 

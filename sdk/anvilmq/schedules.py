@@ -229,7 +229,10 @@ async def upsert(
     options: ScheduleOptions,
     root: types_pb2.FlowNode | None = None,
 ) -> Scheduler:
-    """Create or update a scheduler for a job, the name of a template, or a flow with the given root and first job."""
+    """Create or update a scheduler that adds a job, runs a named template, or starts a flow.
+
+    For a flow, `root` is its root and `spec` is its first job.
+    """
     dry_run = options.get("dry_run", False)
     if root is None or not isinstance(spec, Spec):
         return await _upsert(client, name, build_spec(spec, options), dry_run=dry_run)
@@ -276,7 +279,7 @@ async def delete(client: Client, name: str) -> bool:
 
 
 async def prune(client: Client, prefix: str, keep: Collection[str]) -> list[str]:
-    """Delete the schedulers under a prefix that are neither kept nor owned, and return their names."""
+    """Delete the schedulers under a prefix that are neither kept nor owned. Return their names."""
     if isinstance(keep, str):
         raise TypeError(f"keep must be a list of names, such as [{keep!r}]")
     kept, stored = set(keep), await list_all(client, option_values.text(prefix), "")
@@ -360,7 +363,7 @@ async def preview(client: Client, options: PreviewOptions) -> SchedulePreview:
 
 
 def build_spec(spec: Spec[Any] | str, options: ScheduleOptions) -> pb.SchedulerSpec:
-    """Validate a job or a template's name, and convert it with the options to a `SchedulerSpec` message."""
+    """Validate a job or a template's name, and build a `SchedulerSpec` from it and the options."""
     _check_known(options, ScheduleOptions)
     message, parameters = pb.SchedulerSpec(), options.get("parameters")
     if isinstance(spec, str):

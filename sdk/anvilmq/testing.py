@@ -133,7 +133,7 @@ def fixture(
     start: datetime | None = None,
     manifests: Paths = (),
 ) -> object:
-    """Create a pytest fixture that gives each test a new `SyncEnv`. It takes the same arguments as `env`.
+    """Create a pytest fixture that gives each test a new `SyncEnv`. See `env` for the arguments.
 
     Assign the result to a variable in `conftest.py`, such as `anvil = testing.fixture(app)`. The
     variable's name is the fixture's name.
@@ -191,7 +191,8 @@ class Env:
             )
         self._start = start
         self.app = Anvil() if app is None else app
-        # With manifests, this becomes a copy in which stubs replace some handlers.
+        # With manifests, `_start_manifests` replaces this with a copy of the app that uses the
+        # stubs.
         self._worker_app = self.app
         self._manifests = StubbedManifests(manifests) if manifests else None
         self._should_run_stubs = work
@@ -206,8 +207,8 @@ class Env:
         self._attempt_ended = asyncio.Event()
         self._idle_check_lock = asyncio.Lock()
         self._worker: Worker | None = None
-        # The gate pauses the queues of the sync handlers that it is given, which is none here.
-        # SyncEnv replaces it, and also `_create_io`, to run those handlers on the test's thread.
+        # These two defaults suit an async test: the empty gate pauses no queue. SyncEnv replaces
+        # both, so that sync handlers run on the test's thread, and only while the test waits.
         self._gate = ClaimGate(())
         self._create_io: Callable[[Clock], EnvIo] = EnvIo
 
@@ -255,7 +256,8 @@ class Env:
         if self._should_run_app:
             await self._start_worker()
         # Under SyncEnv, the queues of sync handlers are paused until the test waits for jobs. An
-        # async handler can share such a queue, so this task resumes them briefly when it has a job.
+        # async handler on such a queue should not have to wait, so this task resumes the queues
+        # briefly whenever that handler has a waiting job.
         self._gate_opener = asyncio.create_task(
             self._gate.admit_async_jobs(self._is_waiting, self._run_ready_callbacks)
         )
@@ -267,7 +269,8 @@ class Env:
 
         Then raise any mistake that the jobs have revealed in the test, such as a missing stub.
         """
-        # Reset the count of attempts, or the shutdown could report earlier ones as an endless loop.
+        # `_runs` counts attempts to detect an endless job loop. Reset it, so that the test's
+        # earlier attempts do not trigger that error during the shutdown.
         self._runs.clear()
         if self._manifests is not None:
             # Let due steps start, so that a missing stub is noticed.
@@ -307,9 +310,9 @@ class Env:
     async def run_until_idle(self) -> None:
         """Run jobs until nothing more can happen without advancing the clock.
 
-        This waits for running handlers, until none has finished for five seconds of real time. It
-        does not wait for an async handler that is in a longer sleep, or that awaits another job or
-        an `asyncio.Event` of its own.
+        This waits for running handlers, but gives up if none of them finishes for five seconds of
+        real time. It does not wait at all for an async handler that sleeps for longer than that, or
+        that awaits another job or its own `asyncio.Event`.
 
         Raises:
             RuntimeError: Jobs never stop running, for example because a handler keeps adding its
@@ -448,10 +451,10 @@ class Env:
         return round(self._clock.monotonic() * 1_000)
 
     async def _start_manifests(self) -> None:
-        """Apply the manifests to the broker, and start a second worker for the steps that the tested app does not handle.
+        """Apply the manifests, and start a second worker for steps without a handler in the app.
 
-        That worker runs `runner_app`, whose handlers call the stubs. The main worker gets a copy of
-        the tested app, in which stubs replace the handlers that they match.
+        The second worker runs `runner_app`, whose handlers call the stubs. The main worker gets a
+        copy of the tested app, in which each stubbed handler is replaced by its stub.
         """
         if self._manifests is None:
             return
@@ -462,7 +465,7 @@ class Env:
             self._stub_worker = await self._manifests.start_worker(observer=self)
 
     def _raise_mistake(self) -> None:
-        """Raise the first mistake that the manifests' steps have revealed in the test, such as a missing stub."""
+        """Raise the first mistake in the test that a step has revealed, such as a missing stub."""
         if self._manifests is not None:
             self._manifests.raise_mistake()
 
@@ -503,8 +506,8 @@ class Env:
                 yield
         finally:
             if self._gate.queues:
-                # Those queues are now paused again. Let that news reach the broker, or it would
-                # deliver the next job that the test adds at once.
+                # The gate has paused the queues of sync handlers again. Let the worker tell the
+                # broker now. Otherwise the broker would immediately deliver the test's next job.
                 await self._run_ready_callbacks()
             self._raise_mistake()
 
@@ -517,8 +520,9 @@ class Env:
     async def _wait_idle(self, waits: HandlerWaits) -> None:
         """Wait until no handler is running that could finish without help from the test.
 
-        `waits.select` picks those attempts. If none ends for `waits.timeout_s` of real time, log a
-        warning and stop waiting for them. Each attempt that ends restarts that timeout.
+        `waits.select` returns the attempts that can finish on their own. If none of them ends for
+        `waits.timeout_s` of real time, log a warning and stop waiting. The timeout restarts
+        whenever an attempt ends.
         """
         await self._run_ready_callbacks()
         give_up_at = self._loop.time() + waits.timeout_s
@@ -527,7 +531,8 @@ class Env:
                 waits.abandon(attempts)
                 return
             self._attempt_ended.clear()
-            # Poll too, because a handler can start waiting for the test instead of finishing.
+            # Wake up periodically too. A handler may start to wait for the test instead of
+            # finishing, and that sets no event.
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._attempt_ended.wait(), _POLL_S)
             await self._run_ready_callbacks()
@@ -537,11 +542,12 @@ class Env:
     async def _run_ready_callbacks(self) -> None:
         """Yield to the event loop until it has no ready callbacks."""
         # Only asyncio's own loop exposes its queue of ready callbacks. With another loop, such as
-        # uvloop, every iteration counts as idle, so wait for ten times as many.
+        # uvloop, there is no way to tell whether it is idle, so yield ten times as often instead.
         ready: Sequence[object] | None = vars(self._loop).get("_ready")
         idle_limit = _IDLE_ITERATIONS if ready is not None else 10 * _IDLE_ITERATIONS
         idle_in_a_row = 0
-        # Without the lock, two callers would each see the other as a ready callback forever.
+        # Allow one caller at a time. Two callers that yield in turn would keep the loop busy, so
+        # neither would ever find it idle.
         async with self._idle_check_lock:
             for _ in range(MAX_ITERATIONS):
                 await asyncio.sleep(0)
@@ -561,7 +567,9 @@ class Env:
                 )
 
     def _progress_marker(self) -> object:
-        """Return a value that changes when the clock advances or a handler finishes, to detect a deadlock.
+        """Return a value that changes when the clock advances or a handler finishes.
+
+        If the value stays the same while the test waits for a result, the test is deadlocked.
 
         Return None if there can be no deadlock, because a running handler may still finish without
         the clock advancing.
@@ -572,18 +580,18 @@ class Env:
         return self._clock.now_ms(), self._runs.total()
 
     def _flush_settlements(self) -> None:
-        """Make the workers send the outcomes of finished jobs to the broker now, and wake up `_wait_idle`."""
+        """Make the workers report finished jobs to the broker now, and wake up `_wait_idle`."""
         for runtime in self._runtimes():
             runtime.session.schedule_flush()
         self._attempt_ended.set()
 
     def _unfinished(self) -> set[Attempt]:
-        """Return the attempts that are running, or that have ended but whose outcome is not being reported yet."""
+        """Return the attempts that are running, or whose outcome the worker has yet to send."""
         attempts: set[Attempt] = set()
         for runtime in self._runtimes():
             attempts.update(runtime.dispatcher.running())
-            # An attempt leaves `running()` shortly before its lease is marked as `settling` (being
-            # reported).
+            # When a handler returns, its attempt leaves `running()`, and only later is its lease
+            # marked as `settling` (being reported). Include the attempts that are between the two.
             attempts.update(
                 lease.owner for lease in runtime.session.leases.held() if not lease.settling
             )
@@ -616,7 +624,7 @@ class Env:
 
 
 class SyncEnv:
-    """A blocking version of `Env`, whose broker runs in a background thread. Create one with `env_sync`.
+    """A blocking version of `Env`, with its broker in a background thread. See `env_sync`.
 
     The jobs of sync handlers stay in the queue until `run_until_idle`, `advance` or a wait for a
     result. They then run on the test's own thread, so they see the test's database transaction. If
@@ -654,11 +662,11 @@ class SyncEnv:
         return self._env.now
 
     def advance(self, duration: Duration) -> None:
-        """Advance the clock, such as by "5m", running jobs as they become due. See `Env.advance`."""
+        """Advance the clock, such as by "5m", and run jobs that become due. See `Env.advance`."""
         self._run(lambda: self._env.advance(duration))
 
     def run_until_idle(self) -> None:
-        """Run jobs until nothing more can happen without advancing the clock. See `Env.run_until_idle`."""
+        """Run jobs until only advancing the clock could start more. See `Env.run_until_idle`."""
         self._run(self._env.run_until_idle)
 
     def stub(
@@ -671,7 +679,7 @@ class SyncEnv:
         exit_code: int = 1,
         duration: Duration = "0s",
     ) -> Stub:
-        """Replace the pod, the request or the handler of a step in the manifests. See `Env.stub`."""
+        """Replace the pod, request or handler of a step in the manifests. See `Env.stub`."""
         return self._env.stub(
             step, function, result=result, error=error, exit_code=exit_code, duration=duration
         )
@@ -693,7 +701,10 @@ class SyncEnv:
 
 
 class _InProcessWorker(Worker):
-    """Ignores process isolation, because a child process could not reach the test's broker or see its mocks."""
+    """A worker that ignores process isolation.
+
+    A child process could not reach the test's broker or see its mocks.
+    """
 
     def __init__(self, io: EnvIo, gate: ClaimGate, app: Anvil, **options: Any) -> None:
         super().__init__(app, **options)
@@ -707,14 +718,17 @@ class _InProcessWorker(Worker):
         return runtime
 
     def _start_relays(self) -> None:
-        """A relay's thread could not see the test's transaction, so tests call `Relay.flush` instead."""
+        """Start no relays, because their threads could not see the test's transaction.
+
+        Tests call `Relay.flush` instead.
+        """
 
     def _create_processes(self, count: int) -> None:
         return None
 
 
 class _DeadlockDetector(Loopback):
-    """A transport that raises if a test waits for a job that cannot finish until the clock advances."""
+    """A transport that raises if a test waits for a job that needs the clock to advance."""
 
     def __init__(
         self,

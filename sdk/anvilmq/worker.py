@@ -43,7 +43,7 @@ MAX_POOLS: Final = 32
 MAX_QUEUES: Final = 64
 DEFAULT_MAX_HUNG: Final = 8
 EXIT_AFTER_S: Final = 1.0
-"""Time after shutdown before `Worker.run` forces the process to exit, in case a handler is blocking the loop."""
+"""Time after shutdown until `Worker.run` forces an exit, in case a handler blocks the loop."""
 
 
 class _WorkerApp(App, contextlib.AbstractAsyncContextManager[object], Protocol):
@@ -173,7 +173,7 @@ class Worker:
         self.runtime: WorkerRuntime | None = None
 
     async def start(self) -> None:
-        """Run the startup hooks, then connect in the background. The broker does not need to be running yet.
+        """Run the startup hooks, then connect in the background. The broker need not be up yet.
 
         Raises:
             RuntimeError: The worker has already been started.
@@ -421,7 +421,7 @@ def find_strange_queues(
     if not known:
         remedy = "Import the modules that define them before starting the worker."
         return True, f"{app} has no jobs. {remedy}"
-    # A queue also counts as handled if it has a handler for any job name.
+    # A queue also counts as handled if a catch-all handler, whose name is "*", serves it.
     unknown = [
         queue for queue in requested if queue not in known and not jobs.find(queue, ANY_NAME)
     ]
@@ -440,7 +440,10 @@ def _bytes(option: str, size: int | str | None) -> int | None:
 
 
 def _new_worker_id() -> str:
-    """Start the ID with the host or pod name, because attempts keep only the ID after their worker has gone."""
+    """Return a worker ID that starts with the host or pod name.
+
+    Once a worker has gone, its ID is all that its attempts record about where they ran.
+    """
     return f"{re.sub(r'[^A-Za-z0-9.-]', '', platform.node())[:100].strip('.-') or 'worker'}-{uuid.uuid4().hex[:12]}"
 
 

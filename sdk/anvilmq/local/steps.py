@@ -17,7 +17,7 @@ ANY_INDEX: Final = "<index>"
 
 
 class DefinedHandler(NamedTuple):
-    """A pod or HTTP handler, with the resource and the path of the job or handler that defines it."""
+    """A pod or HTTP handler, with the resource and the field path that define it."""
 
     handler: Handler
     resource: Resource
@@ -53,8 +53,8 @@ def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
         jobs = pod_checks.jobs(resource.kind, resource.spec)
         fields = [field for field, job in jobs if "pod" in job or "http" in job]
         try:
-            # Both lists follow the order of the spec, so each handler is paired with the path that
-            # defines it.
+            # `fields` and `_handlers_in` both follow the order of the spec, so `zip` pairs each
+            # handler with the path that defines it.
             for field, handler in zip(fields, _handlers_in(resource), strict=True):
                 for queue in handler.queues:
                     defined[queue, handler.name] = DefinedHandler(
@@ -66,7 +66,7 @@ def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
 
 
 def _handlers_in(resource: Resource) -> list[Handler]:
-    """Parse the handlers that a WorkerPool lists, or that a template or a scheduler defines inline in its jobs."""
+    """Parse a WorkerPool's handlers, or the inline handlers of a template or a scheduler."""
     if resource.kind != WORKER_POOL:
         # The resource was never in a cluster, so its UID is a placeholder.
         owner = {"kind": resource.kind, "name": resource.name, "uid": "local"}
@@ -79,14 +79,14 @@ def _handlers_in(resource: Resource) -> list[Handler]:
 
 
 def _parse(item: Mapping[str, Any]) -> Handler:
-    """Convert a handler's fields to a Handler, after checking any pod against the Kubernetes schema."""
+    """Convert a handler's fields to a Handler, after checking any pod against its schema."""
     if "pod" in item:
         item = {**item, "pod": schema.check(item["pod"], schema.POD, "pod")}
     return resources.parse(item, Handler)
 
 
 def template_of(bundle: Bundle, entry: Resource) -> Resource | None:
-    """Return the template that a FlowRun or a scheduler runs, or the resource itself if it is a template.
+    """Return the template that a FlowRun or a scheduler runs. A template is returned itself.
 
     Return None for a scheduler that adds a single job. Raises ManifestError if the template is
     missing.
@@ -108,7 +108,10 @@ def nested_templates(bundle: Bundle, template: Resource) -> Iterator[Resource]:
 
 
 def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
-    """Return every step that a run of a template, a FlowRun or a scheduler can contain. Raises ManifestError."""
+    """Return every step that a run of a template, a FlowRun or a scheduler can contain.
+
+    Raises ManifestError.
+    """
     template = template_of(bundle, entry)
     if template is not None:
         return list(_steps_in(bundle, template))
@@ -122,7 +125,10 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
 
 
 def list_all(bundle: Bundle) -> list[Step]:
-    """Return the steps of every template, and the jobs of every scheduler and pool. Raises ManifestError."""
+    """Return the steps of every template, and the jobs of every scheduler and pool.
+
+    Raises ManifestError.
+    """
     listed = []
     for resource in bundle.of(FLOW_TEMPLATE, JOB_SCHEDULER, FLOW_RUN):
         # Skip a FlowRun or a scheduler that runs a template, because that template lists the same
@@ -179,11 +185,11 @@ def _steps_in(
 
 
 def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:
-    """Yield a Step for each node of a tree template, which lists its root first and parents before their children.
+    """Yield a Step for each node of a tree template, which lists parents before their children.
 
     `prefix` is the path of the enclosing step with a final dot, or empty if the tree is not nested.
-    A node's path extends its parent's, except that the children of a top-level root leave out the
-    root's name.
+    A node's path is its parent's path plus its own name. In a tree that is not nested, the root's
+    name is left out: the root's child `a` has the path `a`, not `root.a`.
     """
     child_prefixes: dict[str, str] = {}
     for index, node in enumerate(template.spec.get("nodes", ())):
@@ -196,12 +202,12 @@ def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:
 
 
 def _own_steps(template: Resource) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield the field path and the fields of each step and clean-up step, without entering nested templates."""
+    """Yield the path and the fields of each step and clean-up step, but not of nested steps."""
     for field in ("steps", "finally"):
         for index, step in enumerate(template.spec.get(field, ())):
             yield f"spec.{field}[{index}]", step
 
 
 def _target(job: Mapping[str, Any], inline_target: Target) -> Target:
-    """Return a job's queue and name. A job with an inline pod or request has no queue, and gets `inline_target`."""
+    """Return a job's queue and name, or `inline_target` if it defines its own pod or request."""
     return (job["queue"], job["name"]) if "queue" in job else inline_target

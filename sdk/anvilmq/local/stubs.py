@@ -28,7 +28,8 @@ class StubRequest(msgspec.Struct, frozen=True):
     body: bytes | None
 
     def __repr__(self) -> str:
-        return f"<StubRequest {self.method}>"  # A failed test prints this, and the URL and headers can be secret.
+        # Omit the URL and the headers, which can be secret, because a failed test prints this.
+        return f"<StubRequest {self.method}>"
 
 
 class StubCall(msgspec.Struct, frozen=True):
@@ -54,7 +55,8 @@ class StubCall(msgspec.Struct, frozen=True):
     request: StubRequest | None = None
 
     def __repr__(self) -> str:
-        return f"<StubCall {self.step}, attempt {self.attempt}>"  # The variables and the command can hold Secrets.
+        # Omit the variables and the command, because they can hold the values of Secrets.
+        return f"<StubCall {self.step}, attempt {self.attempt}>"
 
 
 class StubFailed(Exception):
@@ -102,13 +104,16 @@ class Stub:
 
 
 class Stubs:
-    """Chooses the stub for a step. A name wins over a pattern, and otherwise the latest stub wins."""
+    """Chooses the stub for a step.
+
+    A stub for the step's exact name wins over a wildcard pattern. Otherwise the latest stub wins.
+    """
 
     def __init__(self) -> None:
         self._stubs: list[Stub] = []
 
     def add(self, stub: Stub, steps: Sequence[Step]) -> None:
-        """Add a stub. Raises ValueError unless its pattern can match one of these steps that runs a job.
+        """Add a stub. Raises ValueError unless its pattern can match a step that runs a job.
 
         Approvals and nested templates have no job of their own (their `target` is None), so they
         cannot be stubbed.
@@ -129,7 +134,11 @@ class Stubs:
             )
 
     def find(self, *names: str) -> Stub | None:
-        """Return the stub for a step, or None. `names` are the step's alternative names, the most specific first."""
+        """Return the stub for a step, or None.
+
+        `names` all identify that one step, the most specific first: its path (`load.3`), its path
+        without loop indexes (`load`), and its job's name.
+        """
         latest_first = self._stubs[::-1]
         for name in names:
             for stub in latest_first:
@@ -139,12 +148,12 @@ class Stubs:
 
     def matches_all_jobs(self, step: Step) -> bool:
         """Return whether all of a step's jobs have a stub, which for a loop means every item."""
-        # These names have no specific loop index, so a stub for a single item, such as `load.3`,
-        # matches none of them.
+        # `_names` returns no name with a specific loop index. A stub for a single item, such as
+        # `load.3`, is therefore not found and does not count.
         return self.find(*_names(step)) is not None
 
     def matches_any_job(self, step: Step) -> bool:
-        """Return whether a stub can match at least one of a step's jobs, such as a single item of a loop."""
+        """Return whether a stub can match at least one of a step's jobs, such as one loop item."""
         return any(may_match(stub.pattern, step) for stub in self._stubs)
 
 
@@ -154,9 +163,12 @@ def matches(pattern: str, *names: str) -> bool:
 
 
 def may_match(pattern: str, step: Step) -> bool:
-    """Return whether a pattern matches a step, or could match one of its loop items, as `load.3` does for `load`."""
-    # The items are not known yet, so `item_path` has ANY_INDEX for each index. Give the pattern the
-    # same form.
+    """Return whether a pattern matches a step, or could match one of the step's loop items.
+
+    For example, the pattern `load.3` could match an item of the loop `load`.
+    """
+    # A loop's items are not known before the run, so `item_path` has the placeholder ANY_INDEX in
+    # place of each index. Replace the pattern's indexes too, so that the two can match.
     parts = [ANY_INDEX if part.isdecimal() else part for part in pattern.split(".")]
     return matches(pattern, *_names(step)) or matches(".".join(parts), step.item_path)
 
@@ -175,7 +187,7 @@ def list_paths(steps: Iterable[Step]) -> str:
 
 
 def _names(step: Step) -> list[str]:
-    """Return the names by which a pattern can match a step: its path, its item path and its job's name."""
+    """Return the names that a pattern can match: a step's path, item path and job name."""
     names = [step.path]
     if step.item_path:
         names.append(step.item_path)

@@ -1,4 +1,4 @@
-"""The names in a pod that a run can choose, and the lists in a template's `allowedNames` that limit them."""
+"""Checks the names that a run chooses for a pod against a template's `allowedNames` lists."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from typing import Final, TypeAlias
 
 AllowedNames: TypeAlias = Mapping[str, Sequence[str]]
 IMAGE_PATTERN: Final = re.compile(r"\*|(localhost|[^*/]*[.:][^*/]*)/.+")
-"""Matches the valid entries of `images`. A wildcard in the host would also match a path on any other registry."""
+"""Matches the valid entries of `images`.
+
+The host cannot have a wildcard, which would also match a path on any other registry.
+"""
 _RESERVED: Final = ("anvilmq", "data-anvilmq-")
 _OBJECT: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _LABEL: Final = re.compile(r"(?a)([A-Za-z0-9]([\w.-]{0,61}[A-Za-z0-9])?)?")
@@ -33,7 +36,7 @@ _PATHS: Final = {
 
 
 def list_for(path: Sequence[str | int]) -> str:
-    """Return the name of the list that governs a field of a pod template, or "" if there is none."""
+    """Return the `allowedNames` list that governs a pod's field, by name, or "" if none does."""
     text = " ".join(map(str, path))
     return next((name for name, pattern in _PATHS.items() if re.fullmatch(pattern, text)), "")
 

@@ -73,7 +73,7 @@ def scheduler(
 def _apply_run_limits(
     message: scheduler_service_pb2.SchedulerSpec, job: specs.JobTemplate, history: specs.History
 ) -> None:
-    """Keep the runs of a scheduler's own handler by count, and derive from its deadline when it is overdue."""
+    """Set the retention and the overdue time of a scheduler that defines its own handler."""
     policy = message.job.policy
     policy.keep_completed, policy.keep_failed = history.completed, history.failed
     if job.ttl_seconds_after_finished is None:
@@ -89,7 +89,7 @@ def _apply_run_limits(
 def template(
     name: str, spec: specs.TemplateSpec, encode: JsonEncoder
 ) -> flow_template_service_pb2.FlowTemplate:
-    """Convert a FlowTemplate, which has either `steps` that form a graph, or a flat list of `nodes` that form a tree.
+    """Convert a FlowTemplate, whose `steps` form a graph or whose `nodes` form a tree.
 
     Raises:
         ManifestError: Fields of the spec conflict, or the nodes do not form a tree with each parent
@@ -228,7 +228,7 @@ def queue(name: str, spec: specs.QueueSpec) -> queue_service_pb2.ApplyQueueReque
 
 
 def node_index(nodes: Sequence[specs.Node], path: str) -> int | None:
-    """Return the index of the node that a path such as `root.children[1].job` points into, or None if there is none."""
+    """Return the index of the node at a path such as `root.children[1].job`, or None."""
     index, parent = 0, None
     for position in (0, *map(int, re.findall(r"\.children\[(\d+)\]", path))):
         children = [candidate for candidate, node in enumerate(nodes) if node.parent == parent]

@@ -47,8 +47,8 @@ def spec_hash(name: str, spec: Mapping[str, Any]) -> str:
     try:
         return hashlib.sha256(compact_json({"name": name, "spec": spec})).hexdigest()
     except Malformed:
-        # Do not raise. The resource must still be cached, so that reconciliation can report the
-        # error.
+        # The operator calls this when it caches a resource. Raising would keep the resource out of
+        # the cache, and the error would never be reported in its status.
         return ""
 
 
@@ -62,7 +62,7 @@ def compact_json(value: Any) -> bytes:
 
 @contextmanager
 def _as_malformed() -> Iterator[None]:
-    """Convert a ManifestError to Malformed, and prefix the field path that starts its message with "spec."."""
+    """Convert a ManifestError to Malformed, and put "spec." before its message's field path."""
     try:
         yield
     except specs.ManifestError as error:

@@ -1,4 +1,4 @@
-"""Finds the references that only Argo Workflows or Tekton would replace, which are easy to overlook in a port.
+"""Finds the Argo Workflows and Tekton references that were left in a ported manifest.
 
 The patterns follow each project's list of variables closely, because scripts also contain the
 syntax of shells, Go templates, Jinja and Helm.
@@ -62,7 +62,7 @@ def warnings(spec: Any) -> Iterator[str]:
 
 
 def found_in(text: str) -> list[tuple[str, str]]:
-    """Return each Argo Workflows or Tekton reference in a string, as the name of the tool and the matched text."""
+    """Return the tool's name and the text of each Argo or Tekton reference in a string."""
     # A Jinja template can define a variable such as `item`, and `{{ item }}` then only looks like
     # Argo syntax.
     jinja_variables = {

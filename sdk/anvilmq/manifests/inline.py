@@ -28,7 +28,10 @@ _HTTP_ATTEMPTS: Final = 6
 
 
 def scheduler_queue(name: str) -> str:
-    """Return the queue of a scheduler's own handler. Version 0.2 imported a CronJob into the same queue."""
+    """Return the queue of a scheduler's inline handler.
+
+    Version 0.2 used the same queue name for a CronJob that it imported.
+    """
     return f"cronjob-{name}"
 
 
@@ -38,7 +41,7 @@ def step_target(template: str, step: str) -> tuple[str, str]:
 
 
 def resolve(job: specs.JobTemplate, queue: str, name: str, field: str) -> specs.JobTemplate:
-    """Fill in the queue, name and defaults of a job that has its own handler, and return any other job unchanged.
+    """Fill in the queue, name and defaults of a job with an inline handler. Others are unchanged.
 
     `field` is the job's path in the manifest.
 
@@ -52,8 +55,8 @@ def resolve(job: specs.JobTemplate, queue: str, name: str, field: str) -> specs.
     default_max_attempts = None if job.http is None else _HTTP_ATTEMPTS
     max_stalled = job.max_stalled
     if max_stalled is None and job.pod is not None:
-        # A job stalls when its lease expires, as after a crash of its runner. The pod keeps running
-        # in that case, so allow many stalls.
+        # A job stalls when its runner crashes. The pod keeps running and another runner adopts it,
+        # so a stall loses no work and many can be allowed.
         max_stalled = 100
     return replace(
         job,
@@ -114,7 +117,10 @@ def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str
 
 
 def require_none(document: Mapping[str, Any]) -> None:
-    """Raise ManifestError if a valid manifest or bare spec has a handler, which only the operator can run."""
+    """Raise ManifestError if a valid manifest or bare spec has an inline handler.
+
+    Only the operator can run such a handler.
+    """
     spec = document.get("spec", document)
     if any(any(handlers(kind, "", spec)) for kind in ("JobScheduler", "FlowTemplate")):
         raise specs.ManifestError("a job with a pod or http needs the operator; use kubectl apply")

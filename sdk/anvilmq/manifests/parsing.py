@@ -36,7 +36,7 @@ def check_size(data: bytes, source: str) -> bytes:
 
 
 def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
-    """Return the documents in a file, with lists expanded and empty documents omitted. Raises ManifestError.
+    """Return a file's non-empty documents, with lists expanded. Raises ManifestError.
 
     `source` names the file in errors. If `duplicates` is given, a repeated YAML key below the top
     level adds a warning to that list instead of raising.
@@ -116,7 +116,7 @@ def _parse_json(data: bytes, source: str) -> Any:
 
 
 def _split_json(text: str) -> list[str]:
-    """Split consecutive JSON objects, such as the output of `jq '.items[]'`. Return [] for any other text."""
+    """Split consecutive JSON objects, as `jq '.items[]'` prints them. Return [] for other text."""
     decoder, values, position = json.JSONDecoder(), list[str](), 0
     try:
         while match := _OBJECT_START.match(text, position):

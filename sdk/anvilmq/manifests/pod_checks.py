@@ -74,7 +74,7 @@ def containers(pod: Fields) -> Iterator[tuple[str, Fields]]:
 
 
 def amount(quantity: object, divisor: object = 1) -> int:
-    """Divide one valid Kubernetes quantity by another and round up. For example, "1Gi" by "1Mi" is 1024."""
+    """Divide one valid Kubernetes quantity by another and round up: "1Gi" by "1Mi" is 1024."""
     return math.ceil(_exact(quantity) / _exact(divisor))
 
 
@@ -126,7 +126,7 @@ def _check_labels(labels: Mapping[str, str], path: str) -> None:
 
 
 def _add_unique_name(item: Fields, names: set[str], path: str) -> None:
-    """Add the name of a volume or a container to `names`. Raises ManifestError if it is invalid or already there."""
+    """Add a volume's or container's name to `names`. Raises ManifestError if invalid or taken."""
     name = item.get("name", "")
     if not _NAME.fullmatch(name):
         raise ManifestError(
@@ -168,7 +168,10 @@ def _check_variable(variable: Fields, path: str) -> None:
 
 
 def _check_mount(mount: Fields, volumes: set[str], mount_paths: set[str], path: str) -> None:
-    """Raise ManifestError if a volume mount is invalid. Its path is added to `mount_paths`, to detect duplicates."""
+    """Raise ManifestError if a volume mount is invalid.
+
+    The mount's path is added to `mount_paths`, so that a later call can detect a duplicate.
+    """
     if mount.get("name") not in volumes:
         remedy = "add it to the pod's volumes"
         if mount.get("name") == inline.WORKSPACE_VOLUME:
@@ -193,7 +196,7 @@ def _check_mount(mount: Fields, volumes: set[str], mount_paths: set[str], path: 
 
 
 def _check_relative(relative: str, subject: str) -> None:
-    """Raise ManifestError if a path is empty, is absolute or contains "..". The message starts with `subject`."""
+    """Raise ManifestError about `subject` if a path is empty, is absolute or contains ".."."""
     if not relative or relative.startswith("/") or ".." in relative.split("/"):
         raise ManifestError(
             f"{subject} must be relative, and must not contain '..', got {relative!r}"
@@ -201,7 +204,10 @@ def _check_relative(relative: str, subject: str) -> None:
 
 
 def _check_resources(resources: Fields, path: str) -> None:
-    """Raise ManifestError if a request exceeds its limit. Quantities with references cannot be compared yet."""
+    """Raise ManifestError if a request exceeds its limit.
+
+    A quantity with a reference is skipped, because its value is not known yet.
+    """
     limits = resources.get("limits", {})
     for name, request in resources.get("requests", {}).items():
         limit = limits.get(name)

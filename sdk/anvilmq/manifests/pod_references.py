@@ -20,7 +20,10 @@ from anvilmq_common.references import Obstacle, Outline
 
 RESERVED: Final = "anvilmq.io/references"
 TEXT_HEADER: Final = "anvilmq-text-references"
-"""The header with a digest of the references that stay as text in a job's pod. Releases before 0.5 did not set it."""
+"""The header with a digest of the references that stay as text in a job's pod.
+
+Releases before 0.5 did not set it.
+"""
 _ROOTS: Final = "|".join(
     re.escape(root) + ("" if grammar.parse_if_valid(root) else r"(?=\.)")
     for root in (*grammar.ROOTS, "params", "run")
@@ -90,7 +93,10 @@ class PodString(NamedTuple):
 
     @property
     def references(self) -> list[str]:
-        """Its references, apart from those that Kubernetes replaces with one of the container's variables."""
+        """The string's references, except those that name one of the container's variables.
+
+        Kubernetes replaces those itself.
+        """
         env = self.container.get("env")
         variables = (
             [item.get("name") for item in env if isinstance(item, dict)]
@@ -167,11 +173,13 @@ def is_data(reference: str) -> bool:
 def plan(spec: specs.TemplateSpec) -> Plan:
     """Decide which references in a template's pods and requests are replaced.
 
-    If the broker could not resolve a reference, it would reject the whole template. In the value of
-    an environment variable, such a reference therefore stays as text, with a warning.
+    The broker rejects a whole template for one reference that it cannot resolve, so such references
+    are found here first. One in the value of an environment variable stays as text, with a warning.
+    One in any other field is an error.
 
     Raises:
-        ManifestError: Such a reference is in any other field, or `allowedNames` is invalid.
+        ManifestError: A field other than a variable has an unresolvable reference, or
+            `allowedNames` is invalid.
     """
     _check_allowed_names(spec)
     steps = {step.name: step for step in spec.steps_by_field.values()}
@@ -194,8 +202,8 @@ def plan(spec: specs.TemplateSpec) -> Plan:
         if has_replaced_references:
             reserved[step.name] = reserved_object
         if step.job.http is None:
-            # The runner compares this digest with the pod that it renders, to detect an edit during
-            # a run.
+            # The runner computes the same digest from the step's current pod. A mismatch shows that
+            # the step was edited after the run started.
             digests[step.name] = digest(kept_as_text)
     return Plan(reserved=reserved, warnings=list(dict.fromkeys(warnings)), digests=digests)
 
@@ -230,7 +238,7 @@ def _plan_step(
             if not problem:
                 # Record the new dependency, so that a later reference cannot close a cycle.
                 dependencies[step.name].update(grammar.steps_in(reference))
-                # If the step that it refers to has no result, this step can be skipped too.
+                # Warn if this reference comes from podDefaults and can skip the step unexpectedly.
                 warnings.extend(_inherited_skip(reference, step, spec, where))
                 reserved_object[reference] = reference
             elif string.kind == "variable":
@@ -263,7 +271,10 @@ def scheduler_warnings(job: specs.JobTemplate) -> list[str]:
 
 
 def rejection_remedy(pod: Any, rejection: str) -> str:
-    """Return a remedy to append to a message in which Kubernetes rejects a name that has a reference, or ""."""
+    """Return a remedy if Kubernetes has rejected a name that contains a reference, or else "".
+
+    The caller appends it to the message `rejection`.
+    """
     for string in strings_in(pod):
         if (
             string.references
@@ -275,7 +286,10 @@ def rejection_remedy(pod: Any, rejection: str) -> str:
 
 
 def attach(data: bytes, values: Mapping[str, str]) -> bytes:
-    """Add the reserved object to a step's data, which is empty or a JSON object. Every other byte is kept."""
+    """Add the reserved object to a step's data, and keep every other byte.
+
+    The data must be empty or a JSON object.
+    """
     member = _PREFIX.encode() + msgspec.json.encode(
         {**values, **({} if data else {_NO_DATA: ""})}, order="sorted"
     )
@@ -284,19 +298,25 @@ def attach(data: bytes, values: Mapping[str, str]) -> bytes:
 
 
 def detach(payload: str) -> tuple[str, dict[str, msgspec.Raw] | None]:
-    """Return the payload that the pod sees, and the values in its reserved object if it has one."""
+    """Remove the reserved object from a payload, which undoes `attach`.
+
+    Return the remaining payload and the object's values, which are None if there was no object.
+    """
     try:
         members = msgspec.json.decode(payload, type=dict[str, msgspec.Raw])
         reserved = bytes(members.pop(RESERVED))
         values = msgspec.json.decode(reserved, type=dict[str, msgspec.Raw])
     except (KeyError, msgspec.DecodeError, ValueError, RecursionError):
         return payload, None
+    # `attach` adds the key _NO_DATA if the step had no data, so the pod gets "" and not "{}".
     if _NO_DATA in values and not members:
         return "", values
+    # `attach` inserts the object as the first member. Cut that text out, so that the rest of the
+    # payload keeps its exact bytes.
     member = _PREFIX + reserved.decode() + ("," if members else "")
     if f"{{{member}" in payload:
         return payload.replace(member, "", 1), values
-    # The object has moved if someone has edited the job.
+    # The object is no longer first, because someone has edited the job. Encode the rest again.
     return msgspec.json.encode(members).decode(), values
 
 
@@ -315,7 +335,7 @@ def _check_allowed_names(spec: specs.TemplateSpec) -> None:
 
 
 def _misplaced(string: PodString, where: str) -> Iterator[str]:
-    """Warn of the references in one string of a pod or a request that cannot be replaced where they are written.
+    """Warn of the references in a string that cannot be replaced where they are written.
 
     `string` is that string, and `where` is its path. `string.kind` names the kind of field, such as
     "variable" for the value of an environment variable. It is empty if the field does not support
@@ -372,7 +392,8 @@ def _inherited_skip(
 ) -> Iterator[str]:
     """Warn if a step that handles failure inherits a `$(steps.NAME.result)` from podDefaults.
 
-    The step is then skipped whenever step NAME fails, which its own definition does not show.
+    Such a step is meant to run after a failure. If step NAME fails, however, the result is missing
+    and the step is skipped. This is easy to miss, because the reference is not written in the step.
     """
     assert step.job is not None
     parsed = grammar.parse(reference.removeprefix("$(").removesuffix(")"))
@@ -398,7 +419,10 @@ def _inherited_skip(
 
 
 def data_of(job: specs.JobTemplate) -> Any:
-    """Return a job's `data`, or else its decoded `dataJSON`, or else {}. Return None if `dataJSON` is invalid."""
+    """Return a job's `data`, or else its decoded `dataJSON`, or else {}.
+
+    Return None if `dataJSON` is invalid.
+    """
     if job.data is not msgspec.UNSET:
         return job.data
     try:

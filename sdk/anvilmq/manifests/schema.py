@@ -29,7 +29,7 @@ Schema = Mapping[str, Any]
 
 
 def check(value: Any, name: str, path: str) -> Any:
-    """Validate a value against a schema, and return it without its null fields, which the API server drops.
+    """Validate a value against a schema, and drop its null fields as the API server does.
 
     Args:
         name: The kind of resource whose spec this is, or POD.
@@ -155,7 +155,7 @@ def _check_object(fields: dict[str, Any], schema: Schema, path: str) -> dict[str
 
 
 def _check_payload(value: Any, path: str) -> None:
-    """Raise ManifestError unless a job's `data` is a mapping or null. For a short string, the error shows the fix."""
+    """Raise ManifestError unless a job's `data` is a mapping or null."""
     if value is None or isinstance(value, dict):
         return
     remedy = "write any other payload as JSON text in dataJSON"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 _NUMBERED_LISTS: Final = ("steps", "finally", "nodes", "params")
-"""The top-level lists of a spec whose items are identified by their position, as they are in errors."""
+"""The top-level lists of a spec whose items are identified by position, as in errors."""
 
 
 def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
@@ -31,11 +31,13 @@ def with_fields(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
 
 
 def _label(field: str, index: int, item: Any) -> object:
-    """Return the name or the index that identifies an item of the list at `field`, as in `containers[main]`."""
+    """Return the name or index that identifies a list item in a path, as in `containers[main]`.
+
+    `field` is the path of the list.
+    """
     if field in _NUMBERED_LISTS:
-        return (
-            index  # Errors identify the items of these lists by position, even if they have names.
-        )
+        # Errors identify the items of these lists by position, even if they have names.
+        return index
     if isinstance(item, dict):
         return item.get("name", index)
     return index

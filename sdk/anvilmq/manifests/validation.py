@@ -82,7 +82,7 @@ def from_manifest(
 
 
 def from_proto_json(document: dict[str, Any], message: M, writable: Collection[str]) -> M:
-    """Fill a message from the writable fields of its JSON form, ignoring the fields that the broker sets."""
+    """Fill a message from its JSON form, ignoring the fields that only the broker sets."""
     reject_unknown(document, [field.json_name for field in message.DESCRIPTOR.fields])
     try:
         return json_format.ParseDict(
@@ -93,7 +93,7 @@ def from_proto_json(document: dict[str, Any], message: M, writable: Collection[s
 
 
 def decode(value: Any, spec_type: type[T], path: str = "") -> T:
-    """Convert parsed data to a spec type, rejecting unknown fields and treating empty fields as unset."""
+    """Convert parsed data to a spec type. Unknown fields are rejected, and empty ones are unset."""
     try:
         return msgspec.convert(_normalize(value, _type_info(spec_type), path), spec_type)
     except msgspec.ValidationError as error:
@@ -104,7 +104,7 @@ def decode(value: Any, spec_type: type[T], path: str = "") -> T:
 
 
 def without_empty_fields(value: Any, spec_type: type[Any]) -> Any:
-    """Return a valid spec as the API server would store it, which drops the fields that are null."""
+    """Return a valid spec as the API server would store it, without its null fields."""
     return _normalize(value, _type_info(spec_type), "")
 
 
@@ -139,8 +139,8 @@ def check_job(job: JobTemplate | JobSpec, path: str) -> None:
 
 def check_template(spec: TemplateSpec) -> None:
     """Check each job of a template, and that its tree of nodes is not too deep to encode."""
-    # Parents are listed before their children, which the converter enforces. The root's parent is
-    # None.
+    # The converter requires parents to be listed before their children, so one pass finds every
+    # depth. The root's parent is None, which counts as depth 0.
     depths: dict[str | None, int] = {}
     for index, node in enumerate(spec.nodes):
         check_job(node.job, f"nodes[{index}].job")
@@ -188,7 +188,11 @@ def _check_timing(spec: SchedulerSpec) -> None:
 
 
 def _normalize(value: Any, schema: inspect.Type, path: str) -> Any:
-    """Return a value without its null fields, at any depth. Reject unknown fields, choices and non-mappings."""
+    """Return a value without its null fields, at any depth.
+
+    Reject an unknown field, a value that is not one of a field's choices, and any other type where
+    `schema` expects a mapping.
+    """
     match schema, value:
         case inspect.UnionType(types=(inner, *_)), _:
             # An optional field is a union whose first member is its real type.

@@ -59,12 +59,12 @@ def _describe_error(error: Exception) -> str:
 
 
 def has_secret(data: bytes) -> bool:
-    """Return whether a file appears to hold a Secret, in which case an error must not quote any of it."""
+    """Return whether a file appears to hold a Secret, so that errors must not quote the file."""
     return _SECRET.search(data) is not None
 
 
 def lines_with_booleans(data: bytes) -> list[int]:
-    """Return the numbers of the lines in which kubectl would read a boolean where `load_all` reads a string."""
+    """Return the numbers of the lines where kubectl reads a boolean but `load_all` a string."""
     with suppress(yaml.YAMLError):  # Some JSON is not valid YAML.
         scalars = (
             event
@@ -81,15 +81,15 @@ def lines_with_booleans(data: bytes) -> list[int]:
 
 
 def _check_limits(data: bytes) -> None:
-    """Raise ValueError if the file is nested too deeply, or would be too large once its aliases are expanded.
+    """Raise ValueError if the file is nested too deeply, or is too large with aliases expanded.
 
-    This reads only parser events, so no values are built. A size is a number of values and a number
-    of characters.
+    This reads only parser events, so no alias is actually expanded. Each size is a pair: the number
+    of values, and the number of characters in them.
     """
     values = 0
     characters = 0
     anchor_sizes: dict[str | None, tuple[int, int]] = {}
-    # The anchor of each collection that is still open, and both totals at its start.
+    # For each open list or mapping: its anchor, and `values` and `characters` when it started.
     parents: list[tuple[str | None, int, int]] = []
     for event in yaml.parse(data, yaml.SafeLoader):
         size = (0, 0)
@@ -124,8 +124,8 @@ class _Loader(yaml.SafeLoader):
 
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         """Compose a mapping, turn number and boolean keys into strings, and report duplicates."""
-        # Merges (`<<`) are expanded later, so a key that overrides a merged one does not count as a
-        # duplicate.
+        # PyYAML has not expanded merges (`<<`) yet, so the node has only the keys written in it. A
+        # key that overrides a merged key is therefore not reported as a duplicate.
         node = super().compose_mapping_node(anchor)
         seen: set[str] = set()
         for index, (key, value) in enumerate(node.value):
@@ -149,8 +149,8 @@ class _Loader(yaml.SafeLoader):
         # `hides_keys` is set for a file with a Secret. YAML can misread part of an unquoted
         # password as a key, and the message must not reveal it.
         label = f"in column {key.start_mark.column + 1}" if self.hides_keys else repr(key.value)
-        # A repeated top-level key means that two documents lack a separator, so one of them would
-        # be lost.
+        # A repeated top-level key is always an error. It means that the `---` between two documents
+        # is missing, so keeping only the last value would lose the first document.
         is_top_level = key.start_mark.column == 0
         if self.duplicates is None or is_top_level:
             raise _error_at(key, f"duplicate key {label}; remove one of them")
@@ -158,14 +158,14 @@ class _Loader(yaml.SafeLoader):
         self.duplicates.append(str(warning))
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
-        """Build a node's value. If a scalar does not match its tag, raise an error that does not quote it."""
+        """Build a node's value. If a scalar does not fit its tag, the error omits the value."""
         try:
             return super().construct_object(node, deep)
         except (ValueError, LookupError, AttributeError):
             if not isinstance(node, yaml.ScalarNode) or not node.tag.startswith(_TAG):
                 raise
-            # PyYAML does not check a value that has a tag such as !!int, and Python's error could
-            # reveal a secret.
+            # For `!!int abc`, PyYAML just calls `int("abc")`. Python's error quotes the value,
+            # which could be a secret, so replace that error.
             problem = "the value does not match its tag; remove the tag"
             raise yaml.constructor.ConstructorError(
                 problem=problem, problem_mark=node.start_mark

@@ -30,7 +30,10 @@ REPLACEMENT: Final = f"{GROUP}/replacement"
 """Label that counts the disrupted Jobs that this one follows in the same attempt."""
 HANDLER_HASH: Final = f"{GROUP}/handler-hash"
 KEEP: Final = f"{GROUP}/keep"
-"""Label with the numbers of succeeded and failed Jobs to keep, such as 3-1. The TTL label is then optional."""
+"""Label with the numbers of succeeded and failed Jobs to keep, such as 3-1.
+
+A Job with this label does not need the TTL label.
+"""
 OUTCOME: Final = f"{GROUP}/outcome"
 """Label of a reported Job that counts toward those numbers."""
 STORE_ID: Final = f"{GROUP}/store-id"
@@ -40,11 +43,17 @@ SPARED: Final = f"{GROUP}/spared"
 RESULT_FROM: Final = f"{GROUP}/result-from"
 """Label with the handler's resultFrom, which an edit must not change for a pod that has started."""
 FAILURE: Final = f"{GROUP}/failure"
-"""Annotation of a Job that says why its pod failed, in case the pod is deleted before the broker knows."""
+"""Annotation of a Job that says why its pod failed.
+
+It preserves the reason if the pod is deleted before the failure is reported to the broker.
+"""
 VERDICT: Final = f"{GROUP}/verdict"
-"""Annotation of a Job with the error for which a runner has ended its attempt, and is stopping its pod."""
+"""Annotation of a Job with the error that made a runner end the attempt and stop the pod."""
 DISRUPTION: Final = f"{GROUP}/disruption"
-"""Annotation of a Job that says how its pod was disrupted. The runner keeps such a Job from starting another."""
+"""Annotation of a Job that says how its pod was disrupted.
+
+The runner keeps such a Job from starting another pod.
+"""
 JOB_NAME: Final = "batch.kubernetes.io/job-name"
 """Label that Kubernetes puts on a Job's pods."""
 RESULT_FILE: Final = "ANVILMQ_RESULT_FILE"
@@ -68,7 +77,7 @@ _FORMATS: Final = {
     ),
     "key": ("key", re.compile(r"(?a)(?!\.\.|\.$)[\w.-]{1,253}")),
 }
-"""The name and the format of each kind of value that is validated after its references have been replaced."""
+"""The name and format of each kind of value that is validated once its references are replaced."""
 _SAMPLE_QUANTITIES: Final = {
     "cpu": "100m",
     "memory": "128Mi",
@@ -82,7 +91,10 @@ class PayloadUnusable(ValueError):
 
 
 class AttemptId(msgspec.Struct, frozen=True):
-    """Identifies an attempt. It stays the same after a release or a stall, so another runner can adopt the Job."""
+    """Identifies an attempt.
+
+    It stays the same after a release or a stall, so another runner can adopt the Job.
+    """
 
     job_id: str
     number: int
@@ -90,7 +102,7 @@ class AttemptId(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, labels: Mapping[str, str]) -> AttemptId:
-        """Read the identity from a Job's labels. Raises KeyError or ValueError if they have been changed."""
+        """Read the identity from a Job's labels. Raises KeyError or ValueError if invalid."""
         return cls(labels[JOB_ID], int(labels[ATTEMPT]), int(labels[STARTS_BEFORE_RETRY]))
 
     def job_name(self, handler: str, replacement: int = 0) -> str:
@@ -172,9 +184,9 @@ def relations(
 def slot_labels(headers: Mapping[str, str]) -> dict[str, str]:
     """Return a label for each concurrency slot that a step's headers name.
 
-    The label's key contains the slot's digest, and its value is the ID of the run that holds the
-    slot. A header whose value is not a job ID is ignored, because it might not be a valid label
-    value.
+    The label's key contains the slot's digest, and its value is the job ID of the run that holds
+    the slot. A header with any other value is ignored, because Kubernetes might reject it as a
+    label.
     """
     labels = {}
     for name, holder in headers.items():
@@ -187,7 +199,7 @@ def slot_labels(headers: Mapping[str, str]) -> dict[str, str]:
 def readable_labels(
     handler: str, queue: str, scheduler: str | None, flow_id: str = "", step: str = ""
 ) -> dict[str, str]:
-    """Return labels for people and other tools. Characters that a label cannot hold become dashes."""
+    """Return labels for people and other tools. Invalid characters become dashes."""
     names = {
         "handler": handler,
         "queue": queue,
@@ -214,9 +226,9 @@ def job(
 ) -> dict[str, Any]:
     """Render the Kubernetes Job for an attempt.
 
-    The Job has no TTL yet. If it were deleted before its outcome was reported, the attempt would
-    run again. `replacement` counts the earlier Jobs of this attempt whose pods were disrupted, for
-    example by an eviction.
+    `ttlSecondsAfterFinished` is left unset here. Otherwise Kubernetes could delete the Job before
+    the runner has reported its outcome, and the attempt would run again. `replacement` counts the
+    earlier Jobs of this attempt whose pods were disrupted, for example by an eviction.
 
     Raises:
         Malformed: The handler's template is invalid.
@@ -233,8 +245,8 @@ def job(
     _replace_references(template, handler, text, reference_values)
     _add_variables(template["spec"], variables)
     template["metadata"]["labels"] |= {**labels, **attempt.labels}
-    # The Job gets no retries and no podFailurePolicy, so deleting its pod fails it, whatever the
-    # exit code. The runner then decides whether to create a replacement.
+    # The runner, not Kubernetes, decides whether to replace a pod. With no retries and no
+    # podFailurePolicy, the Job fails as soon as its pod fails or is deleted.
     spec: dict[str, Any] = {"backoffLimit": 0}
     if timeout_s:
         spec["activeDeadlineSeconds"] = timeout_s
@@ -254,12 +266,12 @@ def job(
 
 
 def _owner_reference(pool: Pool, handler: Handler) -> dict[str, Any]:
-    """Return a Job's owner, which is the JobScheduler or FlowTemplate that defines its handler, or else the pool."""
+    """Return a Job's owner: the scheduler or template that defines its handler, or the pool."""
     owner = pool_owner(pool.name, pool.uid)
     if handler.owner:
-        # This owner must not be the controller. A scheduler that was imported from a CronJob has
-        # the same name, and a CronJob deletes the finished Jobs of any controller with its name,
-        # whatever that controller's kind.
+        # Set `controller` to False to protect the Job from a CronJob with the owner's name, which
+        # exists if the scheduler was imported from it. A CronJob deletes old finished Jobs whose
+        # controller has its name, and does not check the controller's kind.
         owner |= msgspec.structs.asdict(handler.owner) | {
             "controller": False,
             "blockOwnerDeletion": True,
@@ -268,21 +280,25 @@ def _owner_reference(pool: Pool, handler: Handler) -> dict[str, Any]:
 
 
 def _add_variables(pod_spec: Mapping[str, Any], variables: Mapping[str, str]) -> None:
-    """Add AnvilMQ's environment variables to each container. Only the first main container gets the result file."""
+    """Add AnvilMQ's environment variables to each container.
+
+    Only the first main container gets the variable with the path of the result file.
+    """
     common = {**variables, "ANVILMQ_PAYLOAD_FILE": f"{PAYLOAD_DIRECTORY}/payload"}
     for container in _containers(pod_spec):
         env = container.get("env") or []
         if container is pod_spec["containers"][0]:
             path = str(container.get("terminationMessagePath") or "/dev/termination-log")
             env = parts.env({RESULT_FILE: _escape_dollars(path)}) + env
-        # These come first, so that the template's variables can refer to them.
+        # Put AnvilMQ's variables first, because in Kubernetes a variable can refer only to earlier
+        # ones, and the template's variables may refer to these.
         container["env"] = (
             parts.env({name: _escape_dollars(value) for name, value in common.items()}) + env
         )
 
 
 def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
-    """Return the labels that tell the runner how long to keep a finished Job, or how many of them to keep."""
+    """Return the labels that tell the runner how long, or how many, finished Jobs are kept."""
     history = handler.pod_history
     if history is None:
         return {TTL: str(handler.ttl_seconds_after_finished)}
@@ -297,7 +313,10 @@ def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
 
 
 def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:
-    """Render a pod for a dry run, which applies admission policies that ignore Jobs. Raises Malformed."""
+    """Render a pod for a dry run. Raises Malformed.
+
+    A dry run of the Job is not enough, because some admission policies check only pods.
+    """
     template = _template(pool, handler, "")
     _fill_samples(template, handler)
     # A real pod belongs to a Job, which policies can require. Blocking its deletion would need
@@ -325,7 +344,8 @@ def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:
 def has_sample_values(handler: Handler) -> bool:
     """Return whether the dry-run pod from `sample_pod` has a made-up value in place of a reference.
 
-    If so, an admission policy can deny that pod and still accept the real ones.
+    If so, a denial of the dry run proves nothing: an admission policy may reject only the made-up
+    value, and still accept the real pods.
     """
     allowed = _allowed(handler)
     for string in pod_references.strings_in(handler.pod, allowed):
@@ -337,7 +357,8 @@ def has_sample_values(handler: Handler) -> bool:
             if sample not in allowed[list_name]:
                 return True
         elif string.kind in _FORMATS:
-            return True  # This is an image tag, a resource quantity, or the key of a Secret or a ConfigMap.
+            # The reference is in an image tag, a resource quantity, or a Secret or ConfigMap key.
+            return True
     return False
 
 
@@ -393,7 +414,7 @@ def _allowed(handler: Handler) -> allowed_names.AllowedNames:
 
 
 def unreplaced(handler: Handler, payload: bytes) -> list[str]:
-    """Return the references that reach a step's pod as text, because its job has no values for any of them."""
+    """Return the references that stay as text in a step's pod, if its job has no values at all."""
     if (
         not _is_step(handler)
         or pod_references.detach(payload.decode(errors="replace"))[1] is not None
@@ -535,7 +556,8 @@ def _is_replaceable(string: pod_references.PodString, handler: Handler) -> bool:
     Any handler can use `$(data.FIELD)`. Only a step has the flow's values, such as `$(params.day)`.
     """
     has_values = _is_step(handler) or not string.flow_references
-    # These fields cannot contain `$`, so one outside a reference would make the pod invalid.
+    # An image, a key or a quantity cannot contain `$`. A `$` that is not part of a reference would
+    # remain after the replacement, and Kubernetes would reject the pod.
     has_stray_dollar = "$" in pod_references.REFERENCE.sub("", string.text)
     return has_values and not has_stray_dollar
 
@@ -587,7 +609,7 @@ def _substitute(text: str, payload: str, flow_values: Mapping[str, str], subject
 
 
 def _lookup(payload: str, path: list[str]) -> str:
-    """Return a string field without its quotes, and anything else exactly as the producer wrote it."""
+    """Return a string field without its quotes, and any other value as the producer wrote it."""
     if not path:
         return payload
     value = msgspec.Raw(payload)

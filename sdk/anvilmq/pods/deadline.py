@@ -37,8 +37,9 @@ class Deadline:
     def resume(self, stored: types_pb2.Job) -> None:
         """Restore the deadline that an earlier attempt started, or reset it after a manual retry.
 
-        `stored` is the broker's record of the job. Each manual retry changes the record's
-        `starts_before_retry`, so the progress keeps a copy of that counter to detect one.
+        `stored` is the broker's record of the job. Each manual retry changes its
+        `starts_before_retry`. The job's progress keeps the last value seen, so a difference reveals
+        a manual retry.
         """
         if self.limit_s is None:
             return
@@ -53,8 +54,8 @@ class Deadline:
     def start(self) -> None:
         """Set the deadline, counting from the saved start time, or from now if there is none.
 
-        The runner calls this when it creates the first Kubernetes Job, so waiting for a quota uses
-        none of the time.
+        The runner calls this only once the first Kubernetes Job exists. Time spent waiting to
+        create that Job, for example for a quota, therefore does not count toward the limit.
         """
         if self.limit_s is None or self.at_s is not None:
             return
@@ -65,7 +66,9 @@ class Deadline:
         self.at_s = progress.started_at_ms / 1_000 + self.limit_s
 
     def pod_timeout_s(self) -> int | None:
-        """Return the seconds until this deadline or the attempt's timeout, whichever is first, or None without either.
+        """Return the seconds until this deadline or the attempt's timeout, whichever is first.
+
+        Return None if there is neither.
 
         Raises:
             HandlerFailed: This deadline has already passed.
@@ -92,7 +95,7 @@ class Deadline:
         return HandlerFailed(with_detail(summary, cause), permanent=True)
 
     def can_prevent_retry(self, error: HandlerFailed) -> bool:
-        """Return whether the deadline has started and the error is retryable, so that `final_error` applies."""
+        """Return whether the deadline has started and the error is retryable. See `final_error`."""
         return self.at_s is not None and not error.permanent
 
     def final_error(self, error: HandlerFailed, backoff: types_pb2.Backoff) -> HandlerFailed:
@@ -114,7 +117,8 @@ class Deadline:
     def _shortest_delay_s(self, backoff: types_pb2.Backoff) -> float:
         """Return the shortest backoff that jitter allows before the next attempt.
 
-        Return 0 for the last attempt, so that its error never blames a backoff that will not occur.
+        Return 0 for the last attempt, because no retry follows it. Otherwise `final_error` could
+        report "no retry fits into the deadline" for a job that has simply run out of attempts.
         """
         if self._job.is_last:
             return 0

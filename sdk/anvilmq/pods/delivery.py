@@ -41,8 +41,8 @@ def render(
             example by an eviction.
     """
     _check_references(handler, job, payload, notes)
-    # A job whose pod is defined in a template is named TEMPLATE/STEP. Take the step's name from
-    # there, because the `node_key` of a loop's item is only its index.
+    # If a template defines the handler, the job is named TEMPLATE/STEP, so take the step from the
+    # job's name. `node_key` would not do there, because for a loop's item it is only the index.
     step = job.name.partition("/")[2] if handler.owner else job.node_key
     labels = {
         **attempt.relations(job.id, job.queue, job.group_id, job.scheduler),

@@ -15,7 +15,7 @@ from anvilmq.manifests.specs import Workspace
 POOL_LABEL: Final = f"{GROUP}/pool"
 """Label that holds the pool's name, on every object that belongs to it."""
 MANAGED_POOL: Final = "anvilmq-runner"
-"""The pool that the operator keeps for the handlers inside a namespace's JobSchedulers and FlowTemplates."""
+"""The operator's pool for the inline handlers of a namespace's JobSchedulers and FlowTemplates."""
 
 
 class SecretSource(msgspec.Struct, frozen=True, rename="camel"):
@@ -86,7 +86,10 @@ class Pool(msgspec.Struct, frozen=True):
     uid: str
 
     def is_managed(self, handlers: Collection[Handler]) -> bool:
-        """Return whether a runner with these handlers is the operator's own. A user's pool can have the same name."""
+        """Return whether a runner with these handlers is the operator's own.
+
+        The pool's name is not enough to tell, because a user's pool can have the same name.
+        """
         return self.name == MANAGED_POOL and all(handler.owner for handler in handlers)
 
     @property
@@ -113,8 +116,9 @@ def with_queues(handlers: Sequence[Handler], pool_queues: tuple[str, ...]) -> li
         Malformed: A handler names a queue that the pool does not have.
     """
     known = set(pool_queues)
-    # A pool that version 0.2 imported from CronJobs has one queue per handler, named after it.
-    # There, each handler defaults to its own queue. In any other pool, it defaults to all of them.
+    # When version 0.2 imported CronJobs, it created a pool with one queue per handler, named after
+    # the handler. In such a pool, a handler defaults to its own queue. In any other pool, a handler
+    # defaults to all of the pool's queues.
     is_import = known == {scheduler_queue(handler.name) for handler in handlers}
     listed = []
     for handler in handlers:

@@ -22,7 +22,7 @@ class Reader(Protocol):
     async def __call__(
         self, key: Hashable, call: Callable[[], Awaitable[GetFlowResponse]], *, since: float | None
     ) -> GetFlowResponse:
-        """Return the result of `call`, or of an earlier call with the same key that started after the time `since`.
+        """Return the result of `call`, or reuse a call with this key that started after `since`.
 
         If `since` is None, a new call is required.
         """
@@ -48,8 +48,9 @@ async def fetch(
             # An older broker ignores node_only, so the depth also limits the response.
             request = GetFlowRequest(job_id=job_id, depth=1, include_source=is_root, node_only=True)
             call = partial(app.client.call, GetFlowResponse, request)
-            # The root is slow to read, because it includes the flow's template and parameters.
-            # A job below it needs only fields that never change, so any cached copy will do.
+            # The root is slow to read, because it includes the flow's template and parameters. When
+            # the root is only an ancestor of the requested job, callers read only its fields that
+            # never change, so a cached response of any age will do.
             is_above_requested_job = bool(nodes)
             accepts_any_age = is_root and is_above_requested_job
             node = await read(("node", job_id), call, since=-math.inf if accepts_any_age else since)

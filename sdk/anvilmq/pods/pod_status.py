@@ -26,7 +26,7 @@ class Failure(msgspec.Struct, frozen=True):
     exit_code: int | None = None
 
     def as_error(self, handler: Handler, last_line: str) -> HandlerFailed:
-        """Return the attempt's error. The last line of the log explains an exit that left no message."""
+        """Return the attempt's error. If the container left no message, quote its last log line."""
         detail = self.detail
         if not detail and self.exit_code:
             detail = last_line
@@ -40,7 +40,7 @@ def is_finished(pod: Live) -> bool:
 
 
 def container_state(pod: Live, name: str) -> Live:
-    """Return a container's state, which has one of the keys waiting, running and terminated, or is empty."""
+    """Return a container's state, with the key waiting, running or terminated, or else empty."""
     status = pod.get("status") or {}
     statuses = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
     state: Live = next((item.get("state") or {} for item in statuses if item["name"] == name), {})
@@ -72,10 +72,10 @@ def message_limit(pod: Live) -> int:
 def _message_explains(pod: Live, container: str, terminated: Live) -> bool:
     """Return whether a failed container's termination message can explain its failure.
 
-    With `resultFrom: Fields`, the container writes its result there instead. If the container never
-    started, however, the message comes from the container runtime and says why.
+    With `resultFrom: Fields`, the message holds the container's result and explains nothing. The
+    exception is a container that never started, whose message comes from the container runtime.
     """
-    # With any other reason, such as StartError, the kubelet or the runtime wrote the message.
+    # Error and OOMKilled mean that the container ran. Other reasons, such as StartError, do not.
     has_started = terminated.get("reason", "Error") in ("Error", "OOMKilled")
     if not has_started:
         return True
@@ -103,7 +103,7 @@ def failure(job_pods: Sequence[Live]) -> Failure:
 
 
 def _writes_fields(pod: Live, name: str) -> bool:
-    """Return whether a container's termination message holds the fields of a result, and so explains no failure."""
+    """Return whether a container writes its result's fields to its termination message."""
     variables = (
         item
         for one in pod["spec"]["containers"]

@@ -20,7 +20,10 @@ FROM_LOG: Final = ("LastLine", "LastLineText")
 TAIL_LINES: Final = 100
 """The number of lines at the end of a log that are checked for a long line."""
 _CHUNK_BYTES: Final = 16 << 10
-"""The size of the pieces in which a runtime stores a long line. Another stream's lines can land between them."""
+"""The size of the pieces in which a container runtime stores a long line.
+
+Another stream's lines can land between the pieces.
+"""
 _CRI_O_CHUNK_BYTES: Final = 8 << 10
 _FIELD: Final = re.compile(r"(?a)([\w-]+)(:?=)([^\r]*)\r?")
 
@@ -82,7 +85,7 @@ def empty_log(pod: str) -> Unusable:
 
 
 def _termination_message(pod: Live, container: str) -> bytes:
-    """Return a container's termination message. Raises Unusable if Kubernetes may have truncated it."""
+    """Return a container's termination message. Raises Unusable if it may have been truncated."""
     message: bytes = (
         pod_status.container_state(pod, container).get("terminated", {}).get("message", "").encode()
     )

@@ -1,4 +1,4 @@
-"""Mounts a workspace, which is a PersistentVolumeClaim that the pods of a flow or of one nested run share."""
+"""Mounts a workspace: a PersistentVolumeClaim that the pods of a flow or a nested run share."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from anvilmq.manifests.resources import GROUP, Malformed
 from anvilmq_proto.v1 import types_pb2
 
 SCOPE: Final = f"{GROUP}/workspace"
-"""Label with the job ID of the flow or private node, on its claim, the claim's owner, and the Jobs and pods that mount the claim."""
+"""Label with the job ID of the flow or nested run that owns a workspace.
+
+It is set on the claim, the claim's owner, and the Jobs and pods that mount the claim.
+"""
 SHARED: Final = "ReadWriteMany"
 
 
@@ -62,8 +65,9 @@ def mount(pod: Mapping[str, Any], scope_id: str, path: str, *, is_shared: bool) 
     required = "requiredDuringSchedulingIgnoredDuringExecution"
     affinity = spec.get("affinity") or {}
     pod_affinity = affinity.get("podAffinity") or {}
-    # The first pod has no other pod to join. Kubernetes schedules it anyway, but only if it matches
-    # every required term itself, which a term of the user's could prevent.
+    # The term below requires a node with another pod of this workspace, but the first pod has none.
+    # Kubernetes schedules that pod anyway, provided that the pod's own labels match all of its
+    # required terms. A user's term might not match them, and the first pod could stay pending.
     if pod_affinity.get(required):
         raise Malformed(
             "a required podAffinity cannot be combined with a ReadWriteOnce workspace, whose pods must share a node; "

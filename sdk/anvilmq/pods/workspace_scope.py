@@ -22,7 +22,7 @@ from anvilmq_proto.v1.types_pb2 import Job
 
 
 class Declaration(NamedTuple):
-    """The workspace of an enclosing FlowTemplate, with the parameters of the node that runs it filled in."""
+    """The workspace of an enclosing FlowTemplate, with its run's parameters filled in."""
 
     node_id: str
     workspace: Workspace
@@ -62,8 +62,10 @@ async def find(
 
     `lineage` must reach from the flow's root to the step. The search goes upwards from the step's
     parent to the owner, and collects each template's workspace on the way. The owner is the nearest
-    run with a private workspace, or else the root. If a nested run has already used a volume claim,
-    that claim's owner applies instead, so that an edit of `private` cannot move the run's files.
+    run whose template sets `workspace.private`, or else the root.
+
+    A nested run that has already used a volume claim keeps that claim's owner. Otherwise an edit of
+    `private` would switch the run to another claim, which lacks its files.
 
     Raises AnvilError, or the error of `find_template`.
     """
@@ -111,7 +113,10 @@ def _claim_owner(nested_run: Job, flow_id: str) -> str:
 def _declaration(
     handler: Handler, node_id: str, template: Live, parameters_json: bytes
 ) -> Declaration | None:
-    """Return a FlowTemplate's workspace with the run's parameters filled into its size, or None if it has none."""
+    """Return a FlowTemplate's workspace with the run's parameters filled into its size.
+
+    Return None if the template has no workspace.
+    """
     spec = resources.parse(template["spec"], TemplateSpec)
     workspace = spec.workspace
     if handler.owner and handler.owner.name == template["metadata"]["name"]:

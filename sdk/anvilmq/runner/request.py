@@ -22,14 +22,20 @@ CONNECT_TIMEOUT_S: Final = 30
 MAX_RETRY_AFTER_S: Final = 7 * 86_400
 """The longest delay that the broker accepts."""
 MAX_HOLD_S: Final = 600
-"""The longest time for which one 429 response holds a queue. Its own job can be delayed for longer."""
+"""The longest time for which one 429 response holds a queue.
+
+The job that received the response can be delayed for longer.
+"""
 METHODS: Final = ("POST", "PUT", "PATCH", "DELETE", "GET")
 _RETRIED: Final = frozenset({408, 425, *range(500, 600)})
 _MAX_HEADER_BYTES: Final = 64 << 10
 
 
 def proxy_for(url: str) -> str | None:
-    """Return the proxy that the environment selects. aiohttp's trust_env would also add credentials from .netrc."""
+    """Return the proxy that the environment selects.
+
+    aiohttp's trust_env is not used, because it would also add credentials from .netrc.
+    """
     parts = urlsplit(url)
     return (
         None
@@ -107,7 +113,7 @@ class HttpHandler:
     async def _error_for_response(
         self, job: Job, response: aiohttp.ClientResponse, body: ResultBuffer, secret_url: str | None
     ) -> HandlerFailed | Release:
-        """Return the exception to raise for a response that is not 2xx. Any `secret_url` is removed from its message.
+        """Return the exception for a response that is not 2xx. Its message hides `secret_url`.
 
         A 429 releases the job with a delay, which does not use up an attempt. Any other status
         fails the attempt.
@@ -201,7 +207,10 @@ def _cause(error: Exception) -> str:
 
 
 def _retry_after_ms(headers: Mapping[str, str]) -> int | None:
-    """Parse Retry-After. A date is compared with the server's own Date header, so that clock skew has no effect."""
+    """Parse Retry-After.
+
+    A date is compared with the server's own Date header, so that clock skew has no effect.
+    """
     text = headers.get("Retry-After", "").strip()
     try:
         if text.isdecimal():

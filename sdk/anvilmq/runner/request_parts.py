@@ -1,4 +1,4 @@
-"""Checks and builds the URL, the headers and the body of an attempt's request, without an HTTP client."""
+"""Checks and builds the URL, headers and body of an attempt's request, without an HTTP client."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def check_url(url: str) -> None:
 
 
 def check_header(name: str, value: str) -> None:
-    """Raise ValueError if the header cannot be sent. The message omits the value, which may be a secret."""
+    """Raise ValueError if the header cannot be sent. The value may be secret, so it is omitted."""
     if not _HEADER_NAME.fullmatch(name):
         raise ValueError(f"{name!r} is not a valid header name; use letters, digits and dashes")
     if _CONTROL.search(value):

@@ -1,4 +1,4 @@
-"""Sends a bulk action, such as retrying all failed jobs, one page at a time and adds up the results."""
+"""Sends a bulk action, such as retrying all failed jobs, page by page, and adds up the results."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class ActionResult(msgspec.Struct, frozen=True):
 
 
 class ActionPages:
-    """The state of one bulk action. Call `send` while `more` is true. `result` holds the totals so far."""
+    """One bulk action. Call `send` while `more` is true. `result` holds the totals so far."""
 
     def __init__(self, request: Request, *, dry_run: bool = False) -> None:
         self._request = copy.deepcopy(request)

@@ -1,4 +1,4 @@
-"""Lists the past ticks of a scheduler and runs them, for `Anvil.backfill` and `anvilmq schedule backfill`.
+"""Lists and runs a scheduler's past ticks, for `Anvil.backfill` and `anvilmq schedule backfill`.
 
 The broker keeps no record of a backfill. Each run key is derived from its tick, so repeating a
 backfill finds the runs that already exist.
@@ -52,7 +52,7 @@ class BackfillRun(msgspec.Struct, frozen=True):
 async def plan(
     preview: Preview, schedule: pb.Schedule, start: date, end: date | None, now_ms: int
 ) -> list[BackfillRun]:
-    """Return a planned run for each tick from `start` up to but excluding `end`. Future ticks are omitted.
+    """Return a planned run for each past tick from `start` up to but excluding `end`.
 
     Raises:
         InvalidOption: The range is invalid or contains too many ticks.
@@ -123,7 +123,10 @@ class Backfill:
         wait: Wait,
         on_finish: Callable[[BackfillRun], object],
     ) -> list[BackfillRun]:
-        """Return the finished runs, oldest first. A failed run does not stop the others, but a failed call does."""
+        """Return the finished runs, oldest first.
+
+        A failed run does not stop the others, but a failed call to the broker does.
+        """
         finished: list[BackfillRun] = []
         waits: set[asyncio.Task[BackfillRun]] = set()
 
@@ -152,10 +155,10 @@ class Backfill:
         return sorted(finished, key=lambda run: run.tick_at)
 
     def request(self, run: BackfillRun) -> pb.TriggerSchedulerRequest:
-        """Return the request that starts a run, or finds it if an earlier backfill has started it."""
+        """Return the request that starts a run, or finds it if an earlier backfill started it."""
         tick_ms = run_times.unix_ms(run.tick_at)
-        # The key must start with the time, because the broker lists a scheduler's latest manual
-        # runs by sorting on it.
+        # The broker finds a scheduler's latest manual runs by sorting their run keys, so the key
+        # must start with the time.
         key = f"{time_text.iso(tick_ms)}/backfill/{self._run_key}"
         return pb.TriggerSchedulerRequest(name=self._scheduler, run_key=key, tick_at_ms=tick_ms)
 

@@ -18,7 +18,10 @@ _MAX_SERVICES: Final = 5
 async def fetch_all(
     admin: Admin, job_filter: JobFilter, on_page: Callable[[int], object] = int
 ) -> list[ErrorGroup]:
-    """Return the groups of all matching jobs, largest first. `on_page` receives the number of jobs in each page."""
+    """Return the groups of all matching jobs, largest first.
+
+    `on_page` receives the number of jobs in each page.
+    """
     request = ListJobsRequest(filter=job_filter, group_errors=True, scan_limit=1_000)
     groups: list[ErrorGroup] = []
     async for page in all_pages(request, lambda: admin.list_jobs(request)):
@@ -30,9 +33,10 @@ async def fetch_all(
 def combine(parts: Iterable[ErrorGroup]) -> list[ErrorGroup]:
     """Merge the groups that have the same pattern, and return them largest first.
 
-    A pattern can end with the service that failed, as in `timed out @api.example.com`. An error
-    that affects many services, such as a host per customer, becomes one group without that suffix.
-    Once such a group exists, it absorbs the others, because its pattern matches them as a filter.
+    A pattern can end with the service that failed, as in `timed out @api.example.com`. Groups that
+    differ only in that suffix are merged into one group, `timed out`, in two cases. Either there
+    are more than _MAX_SERVICES of them, as with a host per customer. Or a group `timed out` already
+    exists, and filtering by its pattern would also select the jobs of the others.
     """
     by_error: dict[str, list[ErrorGroup]] = defaultdict(list)
     for group in parts:

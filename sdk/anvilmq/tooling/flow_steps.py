@@ -1,4 +1,4 @@
-"""Puts the jobs of a flow in running order and describes each, for the CLI, the dashboard and the operator."""
+"""Lists and describes a flow's jobs in running order, for the CLI, dashboard and operator."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class FlowStep(NamedTuple):
 
     @property
     def status(self) -> str:
-        """The phase, or "blocked" if a worker reports that the step or a job inside it cannot progress."""
+        """The phase, or "blocked" if a worker reports that the step or a job in it is blocked."""
         return "blocked" if self.phase == "running" and any(blocked_jobs(self.node)) else self.phase
 
     @property
@@ -112,7 +112,10 @@ class FlowStep(NamedTuple):
         return ", ".join(f"{count} {state}" for state, count in totals.items() if count)
 
     def span(self, now_ms: int) -> tuple[int, int] | None:
-        """Return when the step last started and when it ended, or None if it is not running and has not run."""
+        """Return when the step last started and when it ended.
+
+        Return None if it is not running and has not run.
+        """
         job = self.job
         if not job.started_at_ms or self.phase in ("pending", "queued"):
             return None
@@ -120,7 +123,10 @@ class FlowStep(NamedTuple):
 
 
 def whole_flow(job_id: str, *, from_root: bool = True) -> flows.GetFlowRequest:
-    """Return a request for the flow that a job belongs to, or without `from_root` for the job and its descendants."""
+    """Return a request for the flow that a job belongs to.
+
+    If `from_root` is false, request only the job and its descendants.
+    """
     return flows.GetFlowRequest(job_id=job_id, from_root=from_root, depth=100, max_children=1_000)
 
 
@@ -136,7 +142,7 @@ def is_cleaning_up(graph: flows.FlowTree) -> bool:
 
 
 def item_name(item_json: str) -> str:
-    """Shorten the value of an item. Paths and URLs tend to differ at the end, so it loses its middle."""
+    """Shorten an item's value in the middle, because paths and URLs tend to differ at the end."""
     text = item_json[1:].removesuffix('"') or item_json if item_json.startswith('"') else item_json
     return (
         text
@@ -152,14 +158,14 @@ def describe_decision(decision: flows.Decision) -> str:
 
 
 def describe_concurrency(template: FlowTemplate) -> str:
-    """Return a phrase such as "1 at a time for each $(params.database)", or an empty string if there is no limit."""
+    """Return a phrase such as "1 at a time for each $(params.database)", or "" without a limit."""
     limit = template.concurrency
     key, name = limit.key and f" for each {limit.key}", limit.name and f", shared as {limit.name}"
     return f"{limit.limit} at a time{key}{name}" if limit.limit else ""
 
 
 def in_running_order(root: flows.FlowTree) -> list[FlowStep]:
-    """Return the steps of a graph or the jobs of a tree by stage, and within a stage in the order they were listed."""
+    """Return a graph's steps or a tree's jobs by stage, and then in their listed order."""
     if root.step.kind == flows.STEP_KIND_FOR_EACH:
         return [FlowStep(child.job.node_key, child, (), is_item=True) for child in root.children]
     if is_graph(root):
@@ -218,14 +224,20 @@ def _notable_items(items: list[FlowStep]) -> list[FlowStep]:
 
 
 def descendants(node: flows.FlowTree, parents: tuple[str, ...] = ()) -> Iterator[FlowStep]:
-    """Yield the children and then their descendants, including the steps of graphs that handlers called."""
+    """Yield the children and then their descendants.
+
+    This includes the steps of graphs that handlers called.
+    """
     yield from (FlowStep(child.job.node_key, child, (), parents=parents) for child in node.children)
     for child in node.children:
         yield from descendants(child, (*parents, child.job.node_key))
 
 
 def _was_repaired(node: flows.FlowTree) -> bool:
-    """Return whether a job in a tree was marked as done. A job that a worker completed has no finish message."""
+    """Return whether a job in a tree was marked as done.
+
+    A job that a worker completed has no finish message.
+    """
     job = node.job
     is_marked = (
         job.state == types.JOB_STATE_COMPLETED and bool(job.finish_message) and not job.jobless
@@ -254,7 +266,7 @@ def blocked_jobs(node: flows.FlowTree) -> Iterator[types.Job]:
 
 
 def describe_flow(root: flows.FlowTree) -> str:
-    """Return the state of a flow as one word, with separate values for the phases of an unfinished graph."""
+    """Return a flow's state as one word. Each phase of an unfinished graph has its own word."""
     if root.job.finished_at_ms:
         return FlowStep("", root, ()).phase
     if awaits_slot(root.job):
@@ -284,7 +296,7 @@ def _tree_steps(node: flows.FlowTree, name: str, prefix: str) -> Iterator[FlowSt
 
 
 def time_range(root: flows.FlowTree, steps: list[FlowStep], now_ms: int) -> tuple[int, int]:
-    """Return the start and the length of a timeline that covers the whole flow. The length is at least 1."""
+    """Return the start and the length (at least 1) of a timeline that covers the whole flow."""
     spans = [span for step in steps if (span := step.span(now_ms))]
     start = min([root.job.created_at_ms, *(begin for begin, _ in spans)])
     end = max([root.job.finished_at_ms or now_ms, *(finish for _, finish in spans)])

@@ -29,7 +29,10 @@ async def fetch_explanation(admin: Admin, job_id: str, now_ms: int) -> str:
 
 
 async def fetch_worker_absence(admin: Admin, job: types.Job) -> str:
-    """Say that an active job's worker is not connected. Return an empty string if it is, or if the lookup fails."""
+    """Say that an active job's worker is not connected.
+
+    Return an empty string if the worker is connected, or if the lookup fails.
+    """
     request = worker_service_pb2.ListWorkersRequest(queue=job.queue, page_size=1_000)
     with contextlib.suppress(errors.AnvilError):
         if job.state == types.JOB_STATE_ACTIVE:
@@ -100,7 +103,8 @@ def _describe_obstacle(job: types.Job, now_ms: int) -> str:
     # `holder_state` is set if a child that failed or was cancelled blocks its parent.
     if wait.reason == types.WAIT_REASON_CHILDREN and wait.holder_state:
         return _blocked(wait)
-    # These are the running jobs that use up the queue's share of the operator's runner.
+    # A queue can be limited to a share of a runner's slots. If it has used up that share, the
+    # broker lists some of the running jobs that hold the slots.
     if wait.share_holder_job_ids:
         return explain_full_share(job)
     message = _format_wait_message(job)

@@ -1,4 +1,4 @@
-"""Refuses to repeat a step without the files of a workspace that was deleted when its run succeeded."""
+"""Refuses a retry that needs files from a workspace that was deleted when its run succeeded."""
 
 from __future__ import annotations
 
@@ -35,8 +35,9 @@ async def check(
 ) -> None:
     """Refuse a retry that repeats some, but not all, of the steps that used a deleted workspace.
 
-    The repeated steps would lack the files of the others. They are taken from the broker's dry run
-    of the retry. If the broker cannot list them, they are guessed from the flow's graph.
+    The repeated steps would lack the files that the other steps wrote. The broker's dry run of the
+    retry says which steps are repeated. If that list is unavailable, they are guessed from the
+    flow's graph.
 
     Args:
         retry_from: A phrase such as "use --from", which the error puts before a suggested step.
@@ -101,7 +102,7 @@ def _refusal(
 def _last_step_that_repeats(
     job_ids: set[str], root: FlowTree, steps: list[flow_steps.FlowStep]
 ) -> flow_steps.FlowStep | None:
-    """Return the last of a flow's steps whose retry would repeat all of these jobs, and so recreate their files."""
+    """Return the last step whose retry would repeat all of these jobs and recreate their files."""
     for step in reversed(steps):
         if job_ids <= _guess_repeated(root, [*step.parents, step.name]):
             return step
@@ -111,7 +112,10 @@ def _last_step_that_repeats(
 async def _completed_steps_in_plan(
     admin: Admin, request: RetryFlowRequest | RetryJobRequest
 ) -> set[str] | None:
-    """Return the IDs of the completed steps that a retry repeats, or None if the broker cannot list them."""
+    """Return the IDs of the completed steps that a retry repeats.
+
+    Return None if the broker cannot list them.
+    """
     try:
         plan = await retry_plans.fetch(admin, request)
     except errors.Unimplemented:
@@ -125,7 +129,7 @@ async def _completed_steps_in_plan(
 
 
 async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
-    """Return one set for each deleted workspace in a flow, with the IDs of the completed jobs that used it.
+    """Return, for each deleted workspace in a flow, the IDs of the completed jobs that used it.
 
     A workspace is deleted when its owner, which is the flow or a nested run, completes.
     """
@@ -148,7 +152,7 @@ async def _deleted_workspaces(admin: Admin, root: FlowTree) -> list[set[str]]:
 
 
 def _guess_repeated(graph: FlowTree, path: list[str]) -> set[str]:
-    """Return the IDs of the jobs that a retry from one step would probably repeat, without asking the broker.
+    """Guess the IDs of the jobs that a retry from one step repeats, without asking the broker.
 
     `path` has the names that lead from `graph` down to the step, and is empty for `graph` itself.
     The result covers the step, the steps after it in each enclosing graph, and all of their

@@ -27,7 +27,7 @@ def enum_name(enum: Any, number: int) -> str:
 
 
 def enum_label(enum: Any, number: int) -> str:
-    """Format an enum value for display. Unspecified values are blank, and unknown values appear as numbers."""
+    """Format an enum value for display: blank if it is unspecified, or its number if unknown."""
     if number == 0:
         return ""
     return enum_name(enum, number) if number in enum.DESCRIPTOR.values_by_number else str(number)
@@ -54,7 +54,7 @@ def error_text(error: types_pb2.JobError) -> str:
 
 
 def owner_text(message: Any) -> str:
-    """Name the resource that manages a queue, a scheduler or a template, or return an empty string if none does."""
+    """Name the resource that manages a queue, a scheduler or a template, or "" if none does."""
     owner = message.owner
     return f"{owner.kind} {owner.namespace}/{owner.name}" if message.HasField("owner") else ""
 
@@ -67,7 +67,7 @@ def walk(node: _Node) -> Iterator[_Node]:
 
 
 def unavailable_result(job: types_pb2.Job) -> str:
-    """Return a sentence that explains why a job's result is not available, or an empty string if it is."""
+    """Return a sentence that explains why a job's result is not available, or "" if it is."""
     is_unavailable = job.result_content_type == UNAVAILABLE
     return (
         f"the result is not available, because {job.result.decode(errors='replace')}"

@@ -22,17 +22,23 @@ _MAX_NAMES: Final = 20
 
 
 async def fetch(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> PlanRetryResponse:
-    """Return what a retry would do. Raise the retry's own error, or Unimplemented if the broker has no dry run."""
+    """Return what a retry would do, without doing it.
+
+    Raise the error that the retry would raise, or Unimplemented if the broker has no dry run.
+    """
     if isinstance(request, RetryFlowRequest):
         return await admin.plan_retry(PlanRetryRequest(flow=request))
     return await admin.plan_retry(PlanRetryRequest(job=request))
 
 
 def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
-    """Name the steps to mark as done. A single one uses the field that older brokers also know."""
+    """Set the steps that a retry marks as done instead of running them.
+
+    A single step goes into `done_step`, because older brokers do not know the list `done_steps`.
+    """
     distinct = list(dict.fromkeys(steps))
-    # An empty name goes into the list, because an empty `done_step` would mean that no step was
-    # named.
+    # Send an empty name in `done_steps`, because the broker would read an empty `done_step` as
+    # unset and ignore it.
     if len(distinct) == 1 and distinct[0]:
         request.done_step = distinct[0]
     else:
@@ -40,13 +46,13 @@ def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
 
 
 def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:
-    """Return the steps that will run, without the graphs and loops that only contain other steps of the plan.
+    """Return the steps that will run, except graphs and loops whose own steps are in the plan.
 
     A step with `done` set is left out too, because the retry records it as completed without
     running it.
     """
-    # A path such as "each.2" shows that the step "each" contains another. A jobless step has no
-    # handler of its own.
+    # Collect the parent of each path, such as "each" for "each.2". `jobless` below marks a step
+    # without a handler of its own, such as a loop.
     containers = {step.path.rpartition(".")[0] for step in plan.steps}
     return [
         step
@@ -56,7 +62,7 @@ def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:
 
 
 def has_completed(step: PlannedStep) -> bool:
-    """Return whether a step had completed before the retry, so that running it repeats finished work."""
+    """Return whether a step had completed before the retry, so that the retry repeats its work."""
     return step.state == types.JOB_STATE_COMPLETED
 
 

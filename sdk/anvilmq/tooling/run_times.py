@@ -34,8 +34,9 @@ def to_request_ms(at: date | None, time_zone: str) -> int:
     try:
         _zone("time_zone", time_zone)  # This only checks that the zone exists.
     except InvalidOption:
-        # If this machine has zone data, the name is wrong. If it has none, continue, because a time
-        # with a UTC offset needs no zone, and `to_ms` reports the missing data for any other.
+        # The lookup fails if the name is wrong, or if this machine has no time zone data at all.
+        # Report only a wrong name here. Missing data is harmless if `at` has a UTC offset, and
+        # otherwise `to_ms` reports it.
         if available_timezones():
             problem = f"unknown time zone {time_zone!r}; use an IANA name, such as Europe/Berlin"
             raise InvalidOption("time_zone", problem) from None
@@ -55,7 +56,7 @@ def local_time(run_time: RunTime) -> datetime:
 
 
 def describe(run_time: RunTime) -> str:
-    """Return text such as "2030-12-24 02:00:00 Europe/Berlin", or an empty string if the flow has no such time."""
+    """Return text such as "2030-12-24 02:00:00 Europe/Berlin", or "" without a run time."""
     if not run_time.at_ms:
         return ""
     local = local_time(run_time)
@@ -68,7 +69,9 @@ def by_flow(flows: Iterable[FlowSummary]) -> dict[str, str]:
 
 
 def to_ms(option: str, moment: date, zone_name: str) -> int:
-    """Convert a date or a datetime to Unix milliseconds. A date, or a time without an offset, is in the named zone.
+    """Convert a date or a datetime to Unix milliseconds.
+
+    A date, or a time without an offset, is read in the zone `zone_name`.
 
     Raises:
         InvalidOption: The zone is unknown, or a clock change makes the time ambiguous. The error

@@ -135,7 +135,7 @@ def _tries(step: Entry, *, is_waiting: bool) -> Iterator[Entry]:
 
 
 def attempts(job: types.Job) -> list[types.Attempt]:
-    """Return the job's attempts without its suspensions, which brokers of version 0.2 stored as attempts."""
+    """Return the job's attempts, except the suspensions that version 0.2 stored as attempts."""
     return [
         attempt for attempt in job.attempts if attempt.outcome != types.ATTEMPT_OUTCOME_SUSPENDED
     ]

@@ -16,7 +16,7 @@ from anvilmq.admin import Admin
 from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest, WatchEventsResponse
 
 _MAX_COUNTED_OUTAGE_S: Final = 4.0
-"""The backoff stops growing after this long, so that events resume soon after the broker returns."""
+"""The backoff stops growing after this long, so that events resume soon after an outage."""
 
 
 async def follow(

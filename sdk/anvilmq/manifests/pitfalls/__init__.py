@@ -1,4 +1,7 @@
-"""Warns of valid manifests that probably do not do what their author expects. `lint` and the operator share these."""
+"""Warns of valid manifests that probably do not do what their author expects.
+
+`lint` and the operator share these warnings.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +15,9 @@ from anvilmq.manifests.pitfalls import image_versions, literals, skips
 
 
 def of_template(spec: Mapping[str, Any]) -> list[str]:
-    """Return the warnings for the spec of a valid FlowTemplate. Each starts with the path of a field."""
+    """Return the warnings for a valid FlowTemplate's spec. Each starts with a field's path."""
     parsed = msgspec.convert(spec, specs.TemplateSpec)
-    # This decides which references in the pods are replaced.
+    # The plan lists the references that are replaced in each step's pod, and warns of the others.
     reference_plan = pod_references.plan(parsed)
     pod_references_by_step = reference_plan.reserved
     warnings = [

@@ -18,9 +18,12 @@ _REAL_LIMIT: Final = (
 def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
     """Warn wherever a run can choose an image version that `allowedNames.images` seems to forbid.
 
-    There are two cases. The runner does not check the list at all for an image whose repository is
-    fixed, such as `app:$(params.tag)`. It does check any other image with a reference, but an entry
-    with a wildcard in its tag then still allows any digest.
+    There are two cases:
+
+    - In an image such as `app:$(params.tag)`, only the tag or digest is a reference. The runner
+      does not check such an image against the list, so a run can choose any version.
+    - In an image such as `$(params.image)`, the repository is a reference too. The runner checks
+      the list, but an entry such as `app:v1.*` also matches `app:v1.0@` followed by any digest.
     """
     entries = spec.allowed_names.get("images")
     if not entries:
@@ -55,7 +58,7 @@ def _images_with_references(spec: specs.TemplateSpec) -> Iterator[tuple[str, str
 
 
 def _open_tags(entries: Sequence[str]) -> Iterator[str]:
-    """Warn of each entry such as `example.com/app:v1.*`, whose wildcard also matches an appended digest."""
+    """Warn of each entry such as `example.com/app:v1.*`, whose wildcard also matches a digest."""
     for index, entry in enumerate(entries):
         if _OPEN_TAG.fullmatch(entry):
             yield (
@@ -66,5 +69,6 @@ def _open_tags(entries: Sequence[str]) -> Iterator[str]:
 
 def _allows_every_version(repository: str, entries: Sequence[str]) -> bool:
     """Return whether an entry allows any tag of a repository, as `example.com/app:*` does."""
-    # No real tag contains "?", so only a wildcard for the whole tag matches this image.
+    # Test the made-up tag "?". No real tag contains that character, so an entry matches it only if
+    # the entry's whole tag is a wildcard.
     return allowed_names.is_listed(f"{repository}:?", entries)

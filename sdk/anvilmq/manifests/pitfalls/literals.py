@@ -13,7 +13,7 @@ _SUBSCRIPT: Final = re.compile(r"\[(\*|\d+)\]")
 
 
 def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
-    """Warn of references in parameter defaults, of constant conditions, and of Tekton's `[0]` in references."""
+    """Warn of references in parameter defaults, constant conditions, and Tekton's `[0]` syntax."""
     for index, param in enumerate(spec.params):
         for field, reference in _own_references(param.default, f"params[{index}].default"):
             yield (
@@ -34,7 +34,7 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
 
 
 def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
-    """Warn of a condition that is the same in every run, or whose references do not work as they are written."""
+    """Warn of a condition that is the same in every run, or that misuses a reference."""
     for name, parts in (("all", when.all), ("any", when.any)):
         for index, part in enumerate(parts):
             yield from _condition_warnings(part, f"{field}.{name}[{index}]")
@@ -43,7 +43,8 @@ def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
     operands = {"value": when.value, "greaterThan": when.greater_than, "lessThan": when.less_than}
     yield from _subscripts(operands, field)  # Warn of an index that is written as Tekton's `[0]`.
     texts = [text for _, text in strings.with_fields(operands)]
-    # An Argo or Tekton reference counts too, because it gets a warning of its own.
+    # Count an Argo or Tekton reference too. `foreign_references` already warns of it, and a second
+    # warning that the condition has no reference would mislead.
     has_reference = any(
         references.names_in(text) or foreign_references.found_in(text) for text in texts
     )
@@ -58,7 +59,7 @@ def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
 
 
 def _subscripts(value: Any, field: str) -> Iterator[str]:
-    """Warn of Tekton's `[0]` or `[*]` in an AnvilMQ reference, where it would be part of a field's name."""
+    """Warn of Tekton's `[0]` or `[*]` in a reference. AnvilMQ reads it as part of a field name."""
     for where, reference in _own_references(value, field):
         if _SUBSCRIPT.search(reference):
             # `files[0]` becomes `files.0`, and `files[*]` becomes `files`.
@@ -69,7 +70,7 @@ def _subscripts(value: Any, field: str) -> Iterator[str]:
 
 
 def _own_references(value: Any, field: str) -> Iterator[tuple[str, str]]:
-    """Yield the path and the text of each AnvilMQ reference in a value, unless it is also Tekton's syntax."""
+    """Yield the path and text of each AnvilMQ reference in a value, except Tekton look-alikes."""
     for where, text in strings.with_fields(value, field):
         for name in references.names_in(text):
             reference = f"$({name})"

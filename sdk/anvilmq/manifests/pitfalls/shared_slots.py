@@ -16,7 +16,7 @@ _MAX_VISITS: Final = 1_000
 
 
 def warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
-    """Return a warning for each nested template, at any depth, that needs the slot of the outer run.
+    """Warn of each nested template, at any depth, that needs the slot of the outer run.
 
     Two templates use the same slot if both their `concurrency.name` and their `concurrency.key` are
     equal.
@@ -35,9 +35,9 @@ def warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
 def _nested_keys(outer: Outline, templates: Mapping[str, Outline]) -> Iterator[tuple[str, str]]:
     """Yield the name and key of each nested template with the outer one's `concurrency.name`.
 
-    The parameters in each `concurrency.key` are replaced with the arguments passed down to it. For
-    example, if `outer` passes `db: $(params.env)`, the key `$(params.db)` becomes `$(params.env)`,
-    which can be compared with the outer template's own key.
+    Each `concurrency.key` is rewritten in terms of the outer template's parameters, so that it can
+    be compared with the outer key. For example, if `outer` passes `db: $(params.env)`, the nested
+    key `$(params.db)` becomes `$(params.env)`.
     """
     pending = list(outer.calls)  # Each call is the name of a nested template and its arguments.
     # The loop is bounded because invalid templates can run each other in a cycle.

@@ -52,7 +52,7 @@ def _when_any_warnings(
 
 
 def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> Iterator[str]:
-    """Warn if the failure of an optional step skips a step that reads its result, while a later step still runs.
+    """Warn if an optional step's failure skips a step that reads its result, but not a later step.
 
     `links` has each step's dependencies by its name. Their `required` field names the steps whose
     results it needs.
@@ -73,12 +73,13 @@ def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links
 def _overruled_conditions(
     field: str, name: str, choices: list[specs.When], uncertain: set[str]
 ) -> Iterator[str]:
-    """Warn if a missing result in one condition of `when.any` would skip the step although another condition is met.
+    """Warn if a result that only some conditions of `when.any` read can skip the whole step.
 
     `uncertain` names the steps that may have no result.
     """
     required = [_required(_condition_references(choice)) for choice in choices]
-    # If every condition needs a result, none of them could be met without it.
+    # Do not warn of a result that every condition needs. Without that result no condition could be
+    # met, so skipping the step is correct.
     needed_by_all = set.intersection(*required)
     for index, needed in enumerate(required):
         for other in sorted(needed & (uncertain - needed_by_all)):
@@ -118,8 +119,8 @@ def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.L
 def _input_references(step: specs.Step, pod_values: Mapping[str, str] | None) -> list[Reference]:
     """Return the references to other steps in a step's data, template params, `forEach` and pod.
 
-    `pod_values` maps each reference in the pod to the text that the broker is asked to resolve for
-    it. It is None if the pod has no reference for the broker to resolve.
+    `pod_values` has the pod's references as its values, in the form in which they are sent to the
+    broker. It is None if the pod has no reference for the broker to resolve.
     """
     data = pod_references.data_of(step.job) if step.job else None
     params = step.template.params if step.template else None
@@ -127,7 +128,7 @@ def _input_references(step: specs.Step, pod_values: Mapping[str, str] | None) ->
 
 
 def _condition_references(when: specs.When) -> list[Reference]:
-    """Return the references to other steps in a condition and in the members of its `all` or `any`."""
+    """Return the references to other steps in a condition, including its `all` and `any`."""
     comparisons = [when, *when.all, *when.any]
     return _references_in([[one.value, one.greater_than, one.less_than] for one in comparisons])
 
@@ -141,7 +142,7 @@ def _references_in(value: Any) -> list[Reference]:
 
 
 def _required(used: list[Reference]) -> set[str]:
-    """Return the steps whose results these references need. A reference that is written `result?` needs none."""
+    """Return the steps whose results these references need. An optional `result?` needs none."""
     return {
         reference.step
         for reference in used
