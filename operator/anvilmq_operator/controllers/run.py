@@ -330,7 +330,7 @@ async def _record_and_expire(
     try:
         if expires_ms is not None and await _expire(ctx, resource, expires_ms):
             return
-        if record := plan.record(resource):
+        if record := plan.record_update(resource):
             # The UID keeps the annotation off a new FlowRun with the same name, which would then
             # never run.
             patch = {"metadata": {"uid": resource.uid, "annotations": {model.RUN_RECORD: record}}}
@@ -368,7 +368,7 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bo
     if tool := plan.recreated_by(resource):
         # Post the Event only once the run's outcome is saved in its annotation. Saving it triggers
         # another reconciliation, which would otherwise post the Event a second time.
-        is_annotation_current = plan.record(resource) is None
+        is_annotation_current = plan.record_update(resource) is None
         if is_annotation_current:
             message = f"the FlowRun is kept because {tool} would recreate it and run it again; remove its manifest instead"
             await ctx.events.post(resource, "TTLIgnored", message)

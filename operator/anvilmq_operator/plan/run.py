@@ -301,7 +301,7 @@ def recovered(resource: model.Resource, now_ms: int) -> dict[str, Any]:
     )
 
 
-def record(resource: model.Resource) -> str | None:
+def record_update(resource: model.Resource) -> str | None:
     """Return a new value for the RUN_RECORD annotation, or None if it needs no update."""
     if is_finished(resource):
         main = conditions.find(resource.status, Condition.SUCCEEDED)

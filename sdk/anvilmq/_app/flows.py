@@ -265,13 +265,13 @@ class FlowCalls(AppConnection):
                 here instead, as in `app.flow(album, flow_id)`.
             flow_id: The flow ID, if `root` is a job definition.
         """
-        if isinstance(root, str) != (flow_id is None):
-            raise TypeError("pass a flow ID, or the root job's definition and then the flow ID")
-        if isinstance(root, str):
-            return FlowHandle(
-                self._ref_of(types_pb2.Job(queue="flows", name="flow", jobless=True)), root
-            )
-        return FlowHandle(root, flow_id or "")
+        if isinstance(root, str) and flow_id is None:
+            # The root job is unknown, so use a stand-in whose result has no type.
+            stand_in = types_pb2.Job(queue="flows", name="flow", jobless=True)
+            return FlowHandle(self._ref_of(stand_in), root)
+        if not isinstance(root, str) and flow_id is not None:
+            return FlowHandle(root, flow_id)
+        raise TypeError("pass a flow ID, or the root job's definition and then the flow ID")
 
     async def approvals(
         self, *, queue: str = "", flow_id: str = "", limit: int = 100
