@@ -212,7 +212,7 @@ class _Reconciliation:
         await self._finish(observed, status, outcome)
 
     async def _choose_image(self, observed: plan.Observed) -> Step:
-        """Advance the Broker's upgrade, and put the image to use now into `self._broker`.
+        """Advance the Broker's upgrade, and update `self._broker` with the image that it should run.
 
         Brokers are upgraded to a new default image a few at a time, so each waits for its "turn". A
         turn succeeds when the restarted broker responds.

@@ -26,7 +26,7 @@ class _Pending:
             longer matters.
         is_rejected: Whether its last submission was rejected for a reason that other templates do
             not share.
-        is_denied: Whether the operator may not write its status, and so cannot submit it.
+        is_denied: Whether Kubernetes denies writes to its status, so that it cannot be submitted.
     """
 
     key: model.Key
@@ -118,7 +118,7 @@ class RunLine:
 
         Args:
             is_rejected: The broker said that the run's template is not ready.
-            is_denied: The operator may not write the run's status.
+            is_denied: Kubernetes denied a write to the run's status.
         """
         if (pending := self._pending[key.namespace].get(key.name)) is None:
             return
@@ -203,9 +203,11 @@ class RunLine:
     def _holds_up(self, earlier: _Pending, later: _Pending) -> bool:
         """Return whether `later` must wait for `earlier`. It need not wait for a run that cannot be submitted."""
         if earlier.is_denied:
-            return False  # The operator may not write its status, and so cannot submit it.
+            # Kubernetes denies writes to the earlier run's status, so that run cannot be submitted.
+            return False
         if earlier.is_rejected and earlier.template != later.template:
-            # Only the earlier run's template is not ready, so runs of other templates can go ahead.
+            # The broker rejected the earlier run because its template is not ready. That does not
+            # affect the runs of other templates.
             return False
         return self._can_start(earlier)
 

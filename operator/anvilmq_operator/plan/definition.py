@@ -382,7 +382,11 @@ def has_handlers(resource: model.Resource) -> bool:
 
 
 def has_references(resource: model.Resource) -> bool:
-    """Return whether a FlowTemplate has a reference in a pod or a request, which an earlier release may have ignored."""
+    """Return whether a FlowTemplate has a `$(...)` reference in a pod or an HTTP request.
+
+    An earlier release may have stored such a template without its references, so the operator
+    sends it to the broker again after a restart.
+    """
     handlers = inline.handlers(resource.key.kind, resource.key.name, resource.spec)
     is_template = resource.key.kind == model.FLOW_TEMPLATE
     return is_template and any(

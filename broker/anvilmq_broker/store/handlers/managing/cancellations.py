@@ -217,8 +217,8 @@ def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
     A flow is considered only if `jobs` includes one of its graphs or loops that has unfinished
     children.
     """
-    # Graphs and loops are jobless nodes. Their `pending` is the number of unfinished children plus
-    # one.
+    # `pending` counts the unfinished children of a graph or loop, plus an extra one that keeps
+    # the node waiting until its graph completes it.
     busy = {job.flow.number for job in jobs if job.flow and job.is_jobless and job.pending > 1}
     if not busy:
         return set()
@@ -228,16 +228,17 @@ def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 def _jobs_without_slot(
     jobs: Sequence[Job], parents: Mapping[int, int], steps: Mapping[int, Step]
 ) -> set[int]:
-    """Return the numbers of the unstarted graphs that need a slot, and of their descendants.
+    """Return the numbers of the graphs that have yet to get a slot, and of their descendants.
 
-    `jobs` must list parents before their children.
+    None of these has run, so none needs clean-up. `jobs` must list parents before their children.
     """
-    idle = set()
+    without_slot = set()
     for job in jobs:
-        is_limited = job.number in steps and steps[job.number].concurrency is not None
-        if (is_limited and job.is_unopened) or parents.get(job.number) in idle:
-            idle.add(job.number)
-    return idle
+        needs_slot = job.number in steps and steps[job.number].concurrency is not None
+        has_not_started = job.is_unopened
+        if (needs_slot and has_not_started) or parents.get(job.number) in without_slot:
+            without_slot.add(job.number)
+    return without_slot
 
 
 def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
