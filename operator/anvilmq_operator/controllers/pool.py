@@ -243,7 +243,7 @@ class PoolController:
             runner=settings.runner_defaults,
         )
         try:
-            spec = state.spec.bound(await self._taken_queues(state))
+            spec = state.spec.bound(await self._managed_pool_queues(state))
             state.is_superseded = bool(state.spec.handlers and not spec.handlers)
             if state.is_superseded:
                 spec, state.replicas = state.spec.bound(), 0
@@ -274,12 +274,18 @@ class PoolController:
             )
         return applied
 
-    async def _taken_queues(self, state: _State) -> set[str]:
-        """Return the queues of imported CronJobs that have been imported again, as JobSchedulers with their own pods."""
-        pool, prefix = state.pool, inline.scheduler_queue("")
+    async def _managed_pool_queues(self, state: _State) -> set[str]:
+        """Return the queues of the operator's own pool, which this pool's handlers must not serve.
+
+        The two pools can list the same queue if a CronJob was imported into this pool, and later
+        imported again without `--pool`. Its scheduler keeps the queue, but the operator's pool now
+        runs its jobs. The result is empty if this pool is the operator's or has no scheduler queue.
+        """
+        pool = state.pool
+        scheduler_queue_prefix = inline.scheduler_queue("")
         if pool.name == MANAGED_POOL:
             return set()
-        if not any(queue.startswith(prefix) for queue in state.spec.queues):
+        if not any(queue.startswith(scheduler_queue_prefix) for queue in state.spec.queues):
             return set()
         managed = await self._ctx.kube.find(model.WORKER_POOL, pool.namespace, MANAGED_POOL)
         return set(managed["spec"]["queues"]) if managed else set()

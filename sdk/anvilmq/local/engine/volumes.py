@@ -46,12 +46,15 @@ class _Directory(NamedTuple):
 
 
 class PodVolumes:
-    """The volumes of one pod.
+    """The volumes of one pod that runs in a container engine, such as Docker or Podman.
+
+    Each pod has one Docker or Podman volume of its own. It holds the termination messages, and a
+    directory for each of the pod's volumes, except the workspace and those that the user supplies.
 
     Args:
-        files: Reads and writes files through a helper container, which mounts the pod's own engine
-            volume at POD_MOUNT and the run's workspace at WORKSPACE_MOUNT.
-        path: The directory of the pod's own engine volume on the engine's machine.
+        files: Reads and writes files through a helper container, which mounts the pod's own volume
+            at POD_MOUNT and the run's workspace at WORKSPACE_MOUNT.
+        path: The directory of the pod's own volume on the container engine's host.
     """
 
     def __init__(self, pod: Fields, files: Files, path: str, notes: Notes) -> None:
@@ -65,12 +68,12 @@ class PodVolumes:
     async def prepare(
         self, bundle: Bundle, workspace: Volume | None, host_volumes: Mapping[str, Path]
     ) -> None:
-        """Create the pod's volumes, and an empty termination message file for each container. Raises Unresolved.
+        """Create the pod's volumes, and an empty termination message file for each container.
 
         `host_volumes` maps the names of volumes to the directories that the user has supplied for
-        them.
+        them. Raises Unresolved.
         """
-        # Other users of the engine's machine must not reach the Secrets below this directory.
+        # Other users of the container engine's host must not reach the Secrets below `pod`.
         entries = {"pod": Entry(0o700), "pod/volumes": Entry(0o755), "pod/messages": Entry(0o755)}
         for _, container in pod_checks.containers(self._pod):
             entries[f"pod/messages/{container['name']}"] = Entry(0o666, content=b"")
@@ -93,7 +96,7 @@ class PodVolumes:
     def _add_own_volume(
         self, name: str, files: Mapping[str, kubelet.File] | None
     ) -> dict[str, Entry]:
-        """Register a directory inside the pod's own engine volume, and return the entries to upload for it.
+        """Register a directory in the pod's own volume, and return the entries to upload for it.
 
         `files` holds the read-only contents of a Secret, ConfigMap or downward API volume. None
         means an emptyDir.
