@@ -18,7 +18,7 @@ PLACEHOLDER: Final = "/."
 """Part of the name of a handler that never runs, and only keeps its queue in the pool.
 
 That lets the runner run a template's older steps, or reminds the operator to clean up after a
-deleted resource.
+deleted resource or a removed step.
 """
 
 

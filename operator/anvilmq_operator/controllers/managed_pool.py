@@ -355,8 +355,9 @@ class ManagedPools:
         """Stop the work of the handlers that are in `before` but not in `handlers`.
 
         Returns:
-            A placeholder for each queue whose clean-up is unfinished. The caller writes these to
-            the pool, so that the next sync finds them and tries again, even after a restart.
+            A placeholder for each queue or step whose clean-up is unfinished. The caller writes
+            these to the pool, so that the next sync finds them and tries again, even after a
+            restart. Delaying the write instead would block the handlers of other resources.
         """
         kept_names = {item["name"] for item in handlers}
         kept_queues = {_queue_of(item) for item in handlers}
@@ -378,9 +379,27 @@ class ManagedPools:
         # template's earlier revisions. Otherwise, the operator must fail the runs that need the
         # step.
         if not has_kube_access:
-            for item in removed:
-                if _queue_of(item) in kept_queues:
-                    await self._removed_handlers.fail_runs_of_step(namespace, item)
+            steps = [item for item in removed if _queue_of(item) in kept_queues]
+            placeholders += await self._cancel_removed_steps(namespace, steps, kept_names)
+        return placeholders
+
+    async def _cancel_removed_steps(
+        self, namespace: str, steps: list[Manifest], kept_names: set[str]
+    ) -> list[Manifest]:
+        """Fail the runs that need these steps, and return a placeholder for each one to repeat.
+
+        The placeholder of TEMPLATE/STEP is named TEMPLATE/.STEP. A longer marker could exceed the
+        limit on a handler's name.
+        """
+        placeholders = []
+        for item in steps:
+            job_name = item["name"].replace(PLACEHOLDER, "/")
+            if job_name in kept_names:
+                continue  # The step has been added again, so its jobs can run.
+            step = item | {"name": job_name}
+            is_done = await self._removed_handlers.fail_runs_of_step(namespace, step)
+            if not is_done:
+                placeholders.append(item | {"name": job_name.replace("/", PLACEHOLDER)})
         return placeholders
 
     async def _placeholders(

@@ -70,15 +70,20 @@ class RemovedHandlers:
             return False
         return not may_start_more_runs  # Any later run would need another clean-up.
 
-    async def fail_runs_of_step(self, namespace: str, handler: Mapping[str, Any]) -> None:
-        """Fail the runs that need a removed step, by cancelling its jobs. Raises KubeError."""
+    async def fail_runs_of_step(self, namespace: str, handler: Mapping[str, Any]) -> bool:
+        """Fail the runs that need a removed step, by cancelling its jobs.
+
+        Return True if that is complete, or False if it must be repeated. Raises KubeError.
+        """
         (queue,) = handler["queues"]
         if queue in self._registry.pooled_queues(namespace):
-            return  # A user's WorkerPool serves the queue, and may run the jobs.
+            return True  # A user's WorkerPool serves the queue, and may run the jobs.
         try:
             await self._cancel_template_jobs(namespace, handler["owner"], handler["name"])
         except errors.AnvilError as error:
             _log.info("removal_failed", queue=queue, error=str(error))
+            return False
+        return True
 
     async def _is_deleted_but_still_in_broker(
         self, namespace: str, owner: Mapping[str, str]
