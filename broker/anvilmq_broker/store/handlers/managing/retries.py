@@ -229,10 +229,13 @@ def _switch_to_current_templates(tx: Transaction, reset: Reset) -> None:
 def _requeue(
     tx: Transaction, jobs: Sequence[Job], reset: Reset, plan: Plan, options: dict[str, bool]
 ) -> list[Effect]:
-    """Return the finished jobs of one reset to an unfinished state, and return the effects.
+    """Move finished jobs back to an unfinished state, and return the effects.
 
-    A parent waits again for its retried and unfinished children. A node of a graph waits for its
-    graph to release it.
+    A parent waits again for its retried and unfinished children. A node of a graph is *held*, which
+    means that it waits for its graph to release it.
+
+    Args:
+        reset: The part of `plan` that covers `jobs`. It says which of them start from scratch.
     """
     if not jobs:
         return []
@@ -246,8 +249,8 @@ def _requeue(
     for job in jobs:
         restart = reset.restarted.get(job.number)  # None if the job keeps its progress.
         if job.graph_flags:
-            # If the retry gives this run a new concurrency limit, its steps must wait until it has
-            # a slot.
+            # `renewals` has the runs whose concurrency limits change. A run with a new limit needs
+            # the OWNER flag, which makes its steps wait until it has a slot.
             node = retry_slots.with_owner_flag(job, plan.slots.renewals)
             change = step_rules.hold_again(
                 node, pending[job.number], tx.context, restart, **options
@@ -263,7 +266,8 @@ def _requeue(
     # The jobs take back their idempotency keys and deduplication IDs.
     receipts.restore_receipts(tx, jobs)
     reservations.restore(tx, jobs)
-    return effects + administered("retry", jobs)
+    audit_effects = administered("retry", jobs)
+    return effects + audit_effects
 
 
 def _wait_for_children(

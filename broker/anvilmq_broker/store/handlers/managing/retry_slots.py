@@ -107,7 +107,7 @@ def _find_needed_slots(
     warnings: dict[str, None] = {}  # An ordered set.
     for job in handler_jobs:
         for ancestor in ancestry.above(job.number):
-            limit = runs.missing_slot(ancestor)
+            limit = runs.limit_if_slot_needed(ancestor)
             if limit is None:
                 continue
             if ancestor in retried_graphs:
@@ -211,7 +211,7 @@ class _Runs:
                 return rejections.limit_does_not_fit(limit.template, problem)
         return None
 
-    def missing_slot(self, number: int) -> RunLimit | None:
+    def limit_if_slot_needed(self, number: int) -> RunLimit | None:
         """Return a graph's limit if the graph needs a slot and does not hold one. Otherwise return None."""
         limit = self.limits.get(number)
         if limit is None or self._is_holding.get(number) or self._max_holders(limit) is None:
@@ -234,18 +234,19 @@ class _Runs:
                 that would start immediately, which the rejection names.
             reopened: All the runs that the retry reopens. They compete for the same slots.
         """
-        # For each slot, the capacity that each competing run's limit allows. The smallest applies.
-        capacities_by_slot = defaultdict[str, list[int]](list)
+        # Runs compete if their limits have the same digest. Those limits may allow different
+        # numbers of runs at once, so collect one capacity per run and apply the smallest.
+        capacities_by_digest = defaultdict[str, list[int]](list)
         for number in {*needed, *reopened}:
-            if limit := self.missing_slot(number):
+            if limit := self.limit_if_slot_needed(number):
                 capacity = self._max_holders(limit)
-                assert capacity is not None, "missing_slot returns only limits that still apply"
-                capacities_by_slot[slot_rules.digest(limit)].append(capacity)
-        job_by_slot = {slot_rules.digest(self.limits[run]): job for run, job in needed.items()}
-        for slot, job in job_by_slot.items():
-            capacities = capacities_by_slot[slot]
+                assert capacity is not None, "a run needs a slot only if its limit still applies"
+                capacities_by_digest[slot_rules.digest(limit)].append(capacity)
+        job_by_digest = {slot_rules.digest(self.limits[run]): job for run, job in needed.items()}
+        for digest, job in job_by_digest.items():
+            capacities = capacities_by_digest[digest]
             competing_runs = len(capacities)
-            if not slots.has_room(self._tx, slot, competing_runs, max_holders=min(capacities)):
+            if not slots.has_room(self._tx, digest, competing_runs, max_holders=min(capacities)):
                 return rejections.slot_unavailable(job)
         return None
 
