@@ -218,17 +218,19 @@ class Upgrades:
                 telemetry.upgrades.labels(namespace, "waiting").set(1)
 
     def _refresh(self, observed: Observed) -> _Followed:
-        """Update a Broker's state from the live objects that its reconciliation has read, and return that state."""
+        """Update and return a Broker's upgrade state, using the objects its reconciliation read."""
         namespace = observed.broker.key.namespace
-        if followed := self._followed.get(namespace):
-            # The Broker is being reconciled, so it is no longer blocked.
-            followed.is_blocked = False
-        self.load(observed.broker)
+        if previous := self._followed.get(namespace):
+            # `is_blocked` means that an earlier reconciliation could not proceed. This one has
+            # reached the upgrade, so clear the flag before `load` counts the Broker as absent.
+            previous.is_blocked = False
+        self.load(observed.broker)  # Creates the state if the Broker is new or was recreated.
         followed = self._followed[namespace]
+        has_healthy_conditions = followed.member.is_healthy
         followed.member = replace(
             followed.member,
             image=image_changes.current_image(observed),
-            is_healthy=followed.member.is_healthy and observed.serves,
+            is_healthy=has_healthy_conditions and observed.serves,
             has_new_volume=image_changes.has_new_volume(followed.changes, observed),
         )
         return followed

@@ -99,17 +99,22 @@ def _own_limits(policy: Policy) -> tuple[bool, bool]:
 def _finalize(policy: Policy, *, own_attempts: bool, own_timeout: bool) -> Policy:
     """Raise `max_starts` to at least `max_attempts`, and record which limits the job set itself.
 
-    A limit that differs from the broker's default is assumed to be the job's own. An `own_*` field
-    is None if that assumption is right. It is True or False only for the exceptions, such as a job
-    that explicitly set the default value.
+    A handler's limits replace only those that the job did not set. `_own_limits` normally infers
+    that the job set a limit if it differs from the broker's default. The policy records the answer
+    only where that would be wrong: True if the job explicitly set the default value, and False if
+    it inherited another value. Otherwise, the field is None.
+
+    Args:
+        own_attempts: Whether the job set `max_attempts` itself.
+        own_timeout: Whether the job set `attempt_timeout_ms` itself.
     """
-    custom_attempts = policy.max_attempts != DEFAULT.max_attempts
-    custom_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
+    inferred_own_attempts = policy.max_attempts != DEFAULT.max_attempts
+    inferred_own_timeout = policy.attempt_timeout_ms != DEFAULT.attempt_timeout_ms
     return replace(
         policy,
         max_starts=max(policy.max_starts, policy.max_attempts),
-        own_max_attempts=None if own_attempts == custom_attempts else own_attempts,
-        own_attempt_timeout=None if own_timeout == custom_timeout else own_timeout,
+        own_max_attempts=None if own_attempts == inferred_own_attempts else own_attempts,
+        own_attempt_timeout=None if own_timeout == inferred_own_timeout else own_timeout,
     )
 
 
