@@ -1,4 +1,4 @@
-"""Ends the requests that are open when the server stops with status 503, so that their senders repeat them."""
+"""Responds with 503 to requests that a server shutdown interrupts, so that clients retry them."""
 
 from __future__ import annotations
 

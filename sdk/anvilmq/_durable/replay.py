@@ -171,7 +171,13 @@ class Replay:
         return self._current_task() is not None
 
     def check_reached(self) -> None:
-        """Hold the job unless the run has reached the patches and work that must precede anything new."""
+        """Hold the job if this run has skipped code that an earlier run executed.
+
+        Call this before the run starts new work or suspends. By then, it must have repeated every
+        `job.patched()` call that returned True in an earlier run. With `strict=True`, it must also
+        have reached the steps, calls and waits that earlier strict runs had begun by this turn.
+        That second check applies only if the caller replays in order.
+        """
         history = self.history
         reason = history.missing_patch()
         if not reason and history.is_strict and self.is_ordered:

@@ -256,19 +256,23 @@ class _Runs:
 
 
 def renew(tx: Transaction, renewals: Mapping[int, Renewal]) -> None:
-    """Store the new concurrency limits of runs in their step definitions.
+    """Save the new concurrency limit of each run in `renewals`, and update its jobs' headers.
+
+    The store keeps a definition of every node in a graph, including the node that represents the
+    run itself. That node's definition holds the run's limit.
 
     Each job of a run has a header that names the run's slot. If the slot changes, that header is
-    replaced both in the step definitions and in the jobs that already exist.
+    replaced both in the stored definitions and in the jobs that already exist.
     """
     if not renewals:
         return
     header_changes = _header_changes(renewals)
-    for number, node in graph_rows.definitions(tx.db, sorted({*renewals, *header_changes})).items():
+    changed_numbers = sorted({*renewals, *header_changes})
+    for number, node in graph_rows.definitions(tx.db, changed_numbers).items():
         step = graph.step_of(node)
         if number in renewals:
             step = replace(step, concurrency=renewals[number].new)
-        # Items and nested steps get their headers from these definitions.
+        # When a loop or a nested template creates its jobs later, they inherit these headers.
         headers = slot_rules.renew_headers(node.job.headers, header_changes.get(number, {}))
         renewed = replace(node, step=step, job=replace(node.job, headers=headers))
         tx.db.run("set_graph_definition", number, *graph_rows.encode(renewed))
