@@ -171,11 +171,11 @@ class Stopping:
 
 
 def _is_wait_bounded(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
-    """Return whether the wait for a pod that may still be running can be expected to end.
+    """Return whether a pod is being deleted and is not overdue, so the wait for it should end.
 
-    The pod must be terminating, because it then either stops or is considered lost after
-    `lost_timeout_s`. If that is 0, no pod is ever considered lost. The wait is then expected to end
-    only until 1 second after the pod's grace period.
+    A pod that is being deleted either stops, or is considered lost `lost_timeout_s` after its grace
+    period. A timeout of 0 means that no pod is ever considered lost, so the wait could last
+    forever. In that case, return False once the pod is 1 second past its grace period.
     """
     max_overdue_s = lost_timeout_s or 1
     return pods.is_deleting(pod) and attempts.may_be_running(pod, max_overdue_s, now_ms)

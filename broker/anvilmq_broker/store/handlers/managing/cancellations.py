@@ -168,41 +168,47 @@ def _spare_cleanup(
 
     Args:
         jobs: The jobs being cancelled, with parents before their children.
-        target: The number of the job that the request names, or 0. It is cancelled even if it is
-            a clean-up step.
+        target: The `Job.number` of the job that the request names, or 0. That job is cancelled even
+            if it is a clean-up step.
         timed_out: Whether the target is a graph that has passed its deadline.
 
     Returns:
-        The numbers of the spared jobs, and the time limit in milliseconds of each node that must
-        wait, by job number. A limit of 0 means none.
+        The spared jobs, and the time limit in milliseconds of each node that must wait. Both
+        identify a job by its `Job.number`. A limit of 0 means no limit.
     """
-    # If the flow's root has timed out, there is no outer graph whose clean-up could be waiting for
-    # these jobs.
+    # On a timeout, `jobs` is the target followed by its descendants. If the target is the flow's
+    # root, it has no outer graph, so only the clean-up steps in `jobs` matter.
     has_root_timed_out = timed_out and jobs[0].level == 1
-    flows_with_cleanup = set() if has_root_timed_out else _flows_owing_cleanup(tx, jobs)
+    flows_with_cleanup = set() if has_root_timed_out else _flows_with_unfinished_cleanup(tx, jobs)
     includes_cleanup = any(job.graph_flags & CLEANUP and not job.terminal for job in jobs)
     if not flows_with_cleanup and not includes_cleanup:
         return set(), {}
+
     edges = tx.db.run_each("ancestor_edges", [job.number for job in jobs if job.level > 1])
     parents = {child: parent for parent, child, *_ in edges}
-    spared, waiting = cleanup.spare(jobs, parents, target, flows_with_cleanup)
-    definitions = graph_rows.definitions(tx.db, sorted(waiting)) if waiting else {}
-    steps = {number: graph.step_of(node) for number, node in definitions.items()}
+    spared_jobs, waiting_nodes = cleanup.spare(jobs, parents, target, flows_with_cleanup)
+    definitions = graph_rows.definitions(tx.db, sorted(waiting_nodes)) if waiting_nodes else {}
+    step_by_node = {number: graph.step_of(node) for number, node in definitions.items()}
     # A graph that is still waiting for its concurrency slot has run no step, so it needs no
     # clean-up. Repeat the decision without that graph and its descendants.
-    if unstarted := _jobs_without_slot(jobs, parents, steps):
+    if unstarted := _jobs_without_slot(jobs, parents, step_by_node):
         started = [job for job in jobs if job.number not in unstarted]
-        spared, waiting = cleanup.spare(started, parents, target, flows_with_cleanup)
-    limits = {number: step.cleanup_limit_ms for number, step in steps.items() if number in waiting}
-    has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared)
-    target_waits_without_limit = limits.get(target) == 0
+        spared_jobs, waiting_nodes = cleanup.spare(started, parents, target, flows_with_cleanup)
+
+    wait_limits_ms = {
+        number: step.cleanup_limit_ms
+        for number, step in step_by_node.items()
+        if number in waiting_nodes
+    }
+    has_own_cleanup = any(not job.terminal for job in jobs if job.number in spared_jobs)
+    target_waits_without_limit = wait_limits_ms.get(target) == 0
     if timed_out and target_waits_without_limit and not has_own_cleanup:
-        # The target has no clean-up of its own, and so no time limit for this wait. A step that
-        # never stopped would then delay the outer graph's clean-up forever. To prevent that, use
-        # the longest clean-up time limit in the flow.
-        flow = min(flows_with_cleanup)  # There is only one, as all the jobs are in the target.
-        limits[target] = _longest_cleanup_limit_ms(tx, flow)
-    return spared, limits
+        # The target waits only because an outer graph has clean-up steps, so `flows_with_cleanup`
+        # contains exactly one flow, the target's.
+        target_flow = min(flows_with_cleanup)
+        # Without a limit, a step that never stopped would delay that clean-up forever.
+        wait_limits_ms[target] = _longest_cleanup_limit_ms(tx, target_flow)
+    return spared_jobs, wait_limits_ms
 
 
 def _longest_cleanup_limit_ms(tx: Transaction, flow: int) -> int:
@@ -211,7 +217,7 @@ def _longest_cleanup_limit_ms(tx: Transaction, flow: int) -> int:
     return max(info.cleanup_limit_ms for _name, info in step_infos)
 
 
-def _flows_owing_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
+def _flows_with_unfinished_cleanup(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
     """Return the numbers of the flows that still have a clean-up step to finish.
 
     A flow is considered only if `jobs` includes one of its graphs or loops that has unfinished
