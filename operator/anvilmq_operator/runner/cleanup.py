@@ -126,8 +126,9 @@ class Cleaner:
         except errors.AnvilError as error:
             _log.warning("sweep_failed", error=str(error))
             # The broker may be down. Save each pod's failure on its Job, in case the pod is deleted
-            # during the outage. Do not rely on the pod watch for this. Only running attempts detect
-            # a stuck watch, and no attempts run while the broker is down.
+            # during the outage. The pod watch normally reports failures, but it could be stuck
+            # unnoticed: its periodic check covers only the pods of running attempts, and no
+            # attempts run while the broker is down. So list the failed pods directly.
             async for pod in self._cluster.failed_pods():
                 self._failures.note(pod)
         await self._retire(finished)

@@ -27,7 +27,7 @@ class StubbedManifests(Listener):
     """The manifests of one environment. Creating it raises ValueError if one is invalid.
 
     Attributes:
-        runner_app: The app that runs the steps which are not the tested app's.
+        runner_app: The app that runs the steps that the app under test does not handle.
     """
 
     def __init__(self, paths: Paths) -> None:
@@ -90,7 +90,11 @@ class StubbedManifests(Listener):
         self._test_mistakes.append(error)
 
     def raise_mistake(self) -> None:
-        """Raise the first error that `cannot_run` has recorded, if there is one, and forget the others."""
+        """Fail the test if a step has revealed a mistake in it, such as a missing stub.
+
+        A step runs in a worker, where an exception fails only its job, so `cannot_run` records
+        each mistake. This raises the first one and discards the rest.
+        """
         if self._test_mistakes:
             first = self._test_mistakes[0]
             self._test_mistakes.clear()
