@@ -75,23 +75,23 @@ async def find_stuck(
         flow_runs: The key of each FlowRun, by its flow ID. A flow without a FlowRun is reported
             under the key of its template. Runs that a scheduler started are ignored.
     """
-    suspects = await _find_suspect_jobs(brokers, namespace, flow_runs)
+    candidates = await _find_candidate_jobs(brokers, namespace, flow_runs)
     stuck = {}
-    for key, job in suspects.items():
-        # Pass no `pooled` queues. `inspect_job` would excuse their lack of a worker, which would
-        # hide a WorkerPool that fails to start one.
+    for key, job in candidates.items():
+        # `inspect_job` does not report a missing worker for the queues in `pooled`, because a
+        # WorkerPool should start one. Leave it empty, to detect a WorkerPool that fails to do so.
         inspection = await runs.inspect_job(brokers, namespace, job.job_id, pooled=())
         cause = inspection.blocker
         if cause is None:
             continue
-        # `_find_suspect_jobs` returns an active job only if its worker reports it as blocked.
+        # `_find_candidate_jobs` returns an active job only if its worker reports it as blocked.
         is_blocked = job.state == types_pb2.JOB_STATE_ACTIVE
         if cause.reason == Reason.NO_WORKER or is_blocked:
             stuck[key] = StuckRun(job.flow_id, cause)
     return stuck
 
 
-async def _find_suspect_jobs(
+async def _find_candidate_jobs(
     brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]
 ) -> dict[model.Key, types_pb2.Job]:
     """Return one job that may be stuck for each FlowRun or template, up to _MAX_STUCK in all.
@@ -99,7 +99,7 @@ async def _find_suspect_jobs(
     `flow_runs` maps flow IDs to FlowRuns. A job whose flow has no FlowRun is listed under the
     flow's template. Jobs that a scheduler started, or that belong to no flow, are ignored.
     """
-    suspects: dict[model.Key, types_pb2.Job] = {}
+    candidates: dict[model.Key, types_pb2.Job] = {}
     for queue in await _troubled_queues(brokers, namespace):
         oldest_jobs = await _oldest_jobs(brokers, namespace, queue)
         jobs = [job for job in oldest_jobs if job.flow_id and not job.scheduler]
@@ -107,9 +107,9 @@ async def _find_suspect_jobs(
         templates = await _template_keys_by_flow(brokers, namespace, flows_without_flow_run)
         for job in jobs:
             key = flow_runs.get(job.flow_id) or templates.get(job.flow_id)
-            if key is not None and len(suspects) < _MAX_STUCK:
-                suspects.setdefault(key, job)
-    return suspects
+            if key is not None and len(candidates) < _MAX_STUCK:
+                candidates.setdefault(key, job)
+    return candidates
 
 
 async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_service_pb2.Queue]:

@@ -31,15 +31,21 @@ def spare(
 ) -> tuple[set[int], set[int]]:
     """Decide which jobs a cancellation must not end at once, so that clean-up can run.
 
+    Clean-up steps and their descendants are spared, which means that they are not cancelled. A
+    cancelled graph or loop waits for its children in two cases:
+
+    - It contains an unfinished clean-up step, which must finish first.
+    - Its flow has clean-up to do, which must not start while those children are still running.
+
     Args:
-        jobs: The jobs to cancel, parents first.
+        jobs: All jobs that the cancellation covers, parents first.
         parents: The parent of each job, by number.
-        target: A job that was named in the request, and is cancelled even if it is a clean-up step.
+        target: The number of the job that the request names, or 0. That job is cancelled even if
+            it is a clean-up step.
         flows_with_cleanup: The numbers of the flows that have an unfinished clean-up step.
 
     Returns:
-        Two sets of job numbers. The spared jobs are clean-up steps and their descendants, which
-        are not cancelled. The waiting nodes are cancelled, but finish only after their children.
+        The numbers of the spared jobs, and the numbers of the graphs and loops that wait.
     """
     spared = set[int]()
     for job in jobs:
@@ -47,7 +53,7 @@ def spare(
         if is_spared_cleanup or parents.get(job.number) in spared:
             spared.add(job.number)
     waiting = _nodes_above_cleanup(jobs, parents, spared)
-    _add_nodes_that_delay_cleanup(waiting, jobs, parents, flows_with_cleanup)
+    _add_nodes_to_stop_before_cleanup(waiting, jobs, parents, flows_with_cleanup)
     return spared, waiting - spared
 
 
@@ -71,7 +77,7 @@ def _nodes_above_cleanup(
     return ancestors & {job.number for job in jobs if job.is_jobless}
 
 
-def _add_nodes_that_delay_cleanup(
+def _add_nodes_to_stop_before_cleanup(
     waiting: set[int], jobs: Sequence[Job], parents: Mapping[int, int], flows_with_cleanup: set[int]
 ) -> None:
     """Add to `waiting` the cancelled nodes whose children must stop before clean-up may start.

@@ -249,8 +249,9 @@ class StoredGraph:
             steps = self._steps[job.number].values()
             if not job.terminal or not steps:
                 continue
-            # A template that is a plain tree runs as one step, which is the root of that tree.
-            if any(map(self._is_tree_root, steps)):
+            # A run of a plain tree is also stored as a graph. Its only step is the tree's root job.
+            is_plain_tree = any(map(self._is_tree_root, steps))
+            if is_plain_tree:
                 continue
             if name := self._template_name(job.number):
                 runs[job.number] = ReopenedRun(name, list(self._members(job.number)))
