@@ -67,14 +67,16 @@ class Transaction:
         """Start the database transaction.
 
         Raises Fenced if another broker has taken over the database, or if the database has been
-        restored. The error may instead come from a later call, before the transaction commits.
+        restored. PostgreSQL does not run this check until the transaction's first round trip, so
+        there the error comes from the database call that makes that trip.
         """
         cache = self.cache
         self.db.begin()
         if self.db.run("begin_batch", cache.epoch, cache.seq):
             raise Fenced("another broker has taken over this database")
-        if self.now_ms < cache.now_ms:
-            self._rewind_ready_times(cache.now_ms)
+        clock_was_set_back = self.now_ms < cache.now_ms
+        if clock_was_set_back:
+            self._keep_waiting_jobs_claimable(cache.now_ms)
 
     def find_queue(self, name: str) -> Queue | None:
         """Return the queue, or None if it does not exist."""
@@ -155,8 +157,8 @@ class Transaction:
         if ready_at_ms < self.ready_hint(queue):
             self.set_next_ready_at(queue, ready_at_ms)
 
-    def _rewind_ready_times(self, was_ms: int) -> None:
-        """Keep waiting jobs claimable after the clock was set back from `was_ms`."""
+    def _keep_waiting_jobs_claimable(self, was_ms: int) -> None:
+        """Make the jobs that were due at `was_ms`, before the clock was set back, due now."""
         self._pristine = False
         for queue in self.all_queues():
             self.db.run("rewind_ready_times", queue.id, was_ms, self.now_ms)

@@ -122,17 +122,21 @@ def _restart(tx: Transaction, job: Job, allowed: list[str] | None) -> Reset | Re
 
 
 def for_flow(tx: Transaction, command: RetryFlow) -> Plan | Rejection:
-    """Plan the retry of a flow's failed and cancelled nodes. A flow is either a graph or a tree of jobs."""
+    """Plan the retry of a flow's failed and cancelled nodes.
+
+    A flow is either a graph or a tree of jobs. For a graph, `command.done` may name steps to mark
+    as done instead of running them again.
+    """
     nodes = flows.nodes_of(tx, command.flow)
     if not nodes:
         return rejections.flow_not_found(command.flow)
     if (rejection := queue_scope.check(nodes, command.allowed)) is not None:
         return rejection
     first = nodes[0]  # This is the root, unless retention has deleted the root.
-    # If `first` was called by a handler, the real root was that handler's job, and has been
-    # deleted. Treat the flow as a tree of jobs then, even if `first` is a graph.
-    is_tree = not first.graph_flags or first.called
-    if is_tree:
+    # A graph that a durable handler called is only a branch of that handler's tree of jobs. It can
+    # come first here once the handler's job has been deleted.
+    is_graph_flow = first.graph_flags != 0 and not first.called
+    if not is_graph_flow:
         if command.done is not None:
             return done_steps.rejection_for(
                 command.done.names[0], "the flow is not a graph; retry it instead"
