@@ -225,7 +225,7 @@ class Resync:
         for entry in self._ctx.registry.of(namespace, model.JOB_SCHEDULER):
             if not entry.synced:
                 continue
-            if _has_unreported_outage(entry, lost_node) or _is_newly_overdue(entry, now_ms):
+            if _needs_outage_update(entry, lost_node) or _is_newly_overdue(entry, now_ms):
                 self._ctx.queue.add(entry.key)
 
     async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:
@@ -454,17 +454,17 @@ def _pop_current_definition(
     return definitions.pop()
 
 
-def _has_unreported_outage(scheduler: Entry, lost_node: str) -> bool:
-    """Return whether a scheduler's status should report its broker's outage, but does not yet.
+def _needs_outage_update(scheduler: Entry, lost_node: str) -> bool:
+    """Return whether a scheduler whose broker is down has a missing or outdated outage message.
 
     `lost_node` names the broker's Kubernetes node if that node has stopped responding. Every
     scheduler reports a lost node, because it needs an administrator. Other outages are reported
     only by schedulers that define their own handlers or already show an outage.
     """
     already_reports_outage = scheduler.health_reason == Reason.BROKER_NOT_READY
-    should_report = scheduler.has_handlers or already_reports_outage
-    condition = run_health.outage(lost_node, is_shown=should_report)
-    return condition is not None and condition.message != scheduler.health_message
+    reports_any_outage = scheduler.has_handlers or already_reports_outage
+    expected = run_health.outage(lost_node, is_shown=reports_any_outage)
+    return expected is not None and expected.message != scheduler.health_message
 
 
 def _is_newly_overdue(scheduler: Entry, now_ms: int) -> bool:

@@ -21,14 +21,14 @@ from anvilmq_broker.domain.messages.graphs import Step
 def mark(run: Run, *inputs: object) -> Run:
     """Return a copy of `run` with markers in place of its ID and time.
 
-    `inputs` are the other values that go into the rendered template. The markers are made from a
-    hash of those values, so none of them can contain a marker and be replaced by mistake.
+    `inputs` are the other values that go into the rendered template. An input cannot contain its
+    own hash, so deriving the markers from that hash keeps `fill` from altering an input's text.
     """
     values = run.values()
     encoded = msgspec.msgpack.encode((values["run.date"], run.id == DRY_RUN, inputs))
     digest = hashlib.sha256(encoded).hexdigest()
-    # "I" and "T" never occur in the hexadecimal digest. A search for a marker therefore cannot
-    # match text that only overlaps the marker.
+    # Each marker starts with a letter ("I" or "T") that is not a hexadecimal digit, so two matches
+    # can never overlap when `fill` searches for the markers.
     run_id = DRY_RUN if run.id == DRY_RUN else f"I{digest}"[: len(run.id)]
     return replace(run, id=run_id, time=f"T{digest}"[: len(values["run.time"])])
 
