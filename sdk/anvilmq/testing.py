@@ -496,10 +496,12 @@ class Env:
 
     @contextlib.asynccontextmanager
     async def _running_jobs(self) -> AsyncIterator[None]:
-        """Mark a block in which the test waits for jobs, so that sync handlers may run.
+        """Let sync handlers run while the test waits for jobs inside this block.
 
-        Under SyncEnv, `_gate` keeps the queues of sync handlers paused outside such a block. On
-        exit, raise any mistake that the jobs have revealed in the test, such as a missing stub.
+        SyncEnv runs sync handlers on the test's own thread, which is free only while the test
+        waits. Their queues are therefore resumed on entry and paused again on exit.
+
+        If a step found an error in the test's setup, such as a missing stub, it is raised on exit.
         """
         try:
             with self._io.waiting_for_jobs(), self._gate.opened():

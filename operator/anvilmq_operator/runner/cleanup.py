@@ -178,13 +178,15 @@ class Cleaner:
         return selected
 
     async def stop_ended(self, predecessors: Sequence[Predecessor], scheduler: str | None) -> list[Live]:
-        """Delete the unfinished Jobs of predecessors whose attempts have ended, and return the pods to wait for.
+        """Delete leftover Jobs before a new pod starts, and return the pods that it must wait for.
 
+        A leftover Job is still active in Kubernetes although its attempt has ended in the broker.
         The pods are listed separately, because they can outlive a Job or a pool that someone has
         deleted.
 
         Args:
-            predecessors: The selectors of the pods that a new pod must not overlap with.
+            predecessors: Label selectors for the earlier Jobs and pods that the new pod must not
+                overlap with, such as those of its job's previous attempts.
             scheduler: The name of the scheduler that started the new pod's job, if any. It is
                 always set if there is a predecessor of kind SCHEDULER.
         """
