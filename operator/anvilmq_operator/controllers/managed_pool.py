@@ -133,11 +133,11 @@ class ManagedPools:
         sample = attempt.sample_pod(Pool(namespace, MANAGED_POOL, uid=""), handler)
         volume = handler.workspace
         if volume is not None:
-            # Mount the workspace volume, as a real pod would. `is_shared` means ReadWriteMany, and
-            # without it `mount` rejects a pod that has a required podAffinity. A volume without a
-            # size is inherited from an outer template, so its mode is unknown. Assume that it is
-            # shared.
-            is_shared = volume.access_mode == workspace.SHARED or not volume.size
+            # Mount the workspace, as a real pod would. `mount` restricts some pods if the volume is
+            # not shared between nodes. The access mode of an outer template's workspace is unknown
+            # here, so assume that it is shared rather than reject a pod that may be valid.
+            is_from_outer_template = not volume.size
+            is_shared = volume.access_mode == workspace.SHARED or is_from_outer_template
             workspace.mount(sample, "sample", volume.mount_path, is_shared=is_shared)
         await self._kube.create("Pod", sample, dry_run=True)
 
