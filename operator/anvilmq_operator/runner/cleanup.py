@@ -112,11 +112,14 @@ class Cleaner:
         """Sweep periodically, or sooner after `sweep_soon`, until cancelled. A busy runner sweeps less often."""
         while True:
             try:
-                await self._sweep_all(await self._cluster.jobs(self._cluster.own_selector, _UNREPORTED))
+                await self._sweep_all(
+                    await self._cluster.jobs(self._cluster.own_selector, _UNREPORTED)
+                )
             except KubeError as error:
                 _log.warning("sweep_failed", error=str(error))
             await self._cluster.wait_for(self._sweep_requested, SWEEP_S * self._cluster.load_factor)
-            await self._cluster.clock.sleep(_SETTLE_S)  # Let the broker record the outcome that prompted the sweep.
+            # Let the broker record the outcome that prompted the sweep.
+            await self._cluster.clock.sleep(_SETTLE_S)
 
     async def _sweep_all(self, jobs: Sequence[Mapping[str, Any]]) -> None:
         """Among the Jobs whose attempts have ended, stop the unfinished ones and retire the finished ones."""
@@ -152,7 +155,9 @@ class Cleaner:
             else:
                 finished.append((metadata, "succeeded" if attempts.is_complete(job) else "failed"))
 
-    async def _apply_to_each(self, action: Callable[[Live], Awaitable[object]], jobs: Iterable[Live]) -> list[Live]:
+    async def _apply_to_each(
+        self, action: Callable[[Live], Awaitable[object]], jobs: Iterable[Live]
+    ) -> list[Live]:
         """Run an action on each Job's metadata concurrently, and return the Jobs for which its result is true.
 
         A KubeError is logged and skips that Job. An AnvilError cancels the other actions and is
@@ -177,7 +182,9 @@ class Cleaner:
             raise group.exceptions[0] from None
         return selected
 
-    async def stop_ended(self, predecessors: Sequence[Predecessor], scheduler: str | None) -> list[Live]:
+    async def stop_ended(
+        self, predecessors: Sequence[Predecessor], scheduler: str | None
+    ) -> list[Live]:
         """Delete leftover Jobs before a new pod starts, and return the pods that it must wait for.
 
         A leftover Job is still active in Kubernetes although its attempt has ended in the broker.
@@ -235,7 +242,9 @@ class Cleaner:
             # the pods.
             await self._cluster.clock.sleep(_SETTLE_S)
 
-    async def fetch(self, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC) -> types_pb2.Job:
+    async def fetch(
+        self, job_id: str, view: types_pb2.JobView = types_pb2.JOB_VIEW_BASIC
+    ) -> types_pb2.Job:
         """Return the broker's view of a job. Raises AnvilError."""
         request = job_service_pb2.GetJobRequest(job_id=job_id, view=view)
         return (await self._app.client.call(job_service_pb2.GetJobResponse, request)).job
@@ -249,7 +258,9 @@ class Cleaner:
     async def _concurrency_policy(self, name: str) -> int | None:
         request = scheduler_service_pb2.GetSchedulerRequest(name=name)
         try:
-            response = await self._app.client.call(scheduler_service_pb2.GetSchedulerResponse, request)
+            response = await self._app.client.call(
+                scheduler_service_pb2.GetSchedulerResponse, request
+            )
         except (errors.NotFound, errors.PermissionDenied):
             return None
         return response.scheduler.spec.concurrency_policy
@@ -272,7 +283,9 @@ class Cleaner:
     async def _needs_cleanup(self, metadata: Live) -> bool:
         """Return whether a Job still has to be cleaned up, and its attempt has ended."""
         is_ours = metadata["labels"].keys() & {render.TTL, render.KEEP}
-        return bool(is_ours) and not metadata["deletionTimestamp"] and await self._has_ended(metadata)
+        return (
+            bool(is_ours) and not metadata["deletionTimestamp"] and await self._has_ended(metadata)
+        )
 
     async def _read_if_needs_cleanup(self, metadata: Live) -> Live | None:
         """Read and return the whole Job if its attempt has ended in the broker.
@@ -283,13 +296,20 @@ class Cleaner:
         if metadata["name"] in self._succeeded or not await self._needs_cleanup(metadata):
             return None
         job = await self._cluster.find_job(metadata["name"])
-        is_cleaned_up = job is None or pods.is_deleting(job) or render.REPORTED in job["metadata"].get("labels", {})
+        is_cleaned_up = (
+            job is None
+            or pods.is_deleting(job)
+            or render.REPORTED in job["metadata"].get("labels", {})
+        )
         return None if is_cleaned_up else job
 
     async def _stop(self, job: Live, *, is_replaced: bool = False) -> bool:
         """Delete an obsolete Job that has not finished, unless it may finish. Return whether it was deleted."""
         name, labels = job["metadata"]["name"], job["metadata"]["labels"]
-        if any(pods.phase(pod) == "Succeeded" for pod in await self._cluster.pods(f"{render.JOB_NAME}={name}")):
+        if any(
+            pods.phase(pod) == "Succeeded"
+            for pod in await self._cluster.pods(f"{render.JOB_NAME}={name}")
+        ):
             self.retire_soon(name)  # Kubernetes is about to mark the Job as complete.
             return False
         if not is_replaced and await self._spare(job["metadata"]):
@@ -300,7 +320,11 @@ class Cleaner:
 
     async def _spare(self, metadata: Mapping[str, Any]) -> bool:
         """Return whether a Job that the broker does not need may finish, because no stop was requested."""
-        name, labels, owners = metadata["name"], metadata["labels"], metadata.get("ownerReferences", ())
+        name, labels, owners = (
+            metadata["name"],
+            metadata["labels"],
+            metadata.get("ownerReferences", ()),
+        )
         if not owners and labels.get(POOL_LABEL) == MANAGED_POOL:
             return True  # Its owner was deleted with --cascade=orphan.
         # The identity is read after the job, so that a restore between the two reads spares the
@@ -309,12 +333,17 @@ class Cleaner:
             return False
         with contextlib.suppress(errors.NotFound, errors.InvalidArgument):
             job = await self.fetch(labels[render.JOB_ID])
-            is_cancelled = job.cancel_requested or job.finish_reason == types_pb2.FINISH_REASON_CANCEL_REQUESTED
+            is_cancelled = (
+                job.cancel_requested
+                or job.finish_reason == types_pb2.FINISH_REASON_CANCEL_REQUESTED
+            )
             if is_cancelled and job.starts_before_retry >= AttemptId.of(labels).starts_before_retry:
                 return False
         if owners and render.SPARED not in labels:
             await self._cluster.patch_job(name, {render.SPARED: "true"})
-            owner = model.resource(owners[0]["kind"], {"metadata": owners[0] | {"namespace": metadata["namespace"]}})
+            owner = model.resource(
+                owners[0]["kind"], {"metadata": owners[0] | {"namespace": metadata["namespace"]}}
+            )
             message = (
                 f"the broker's data was replaced while Job {name} was running; "
                 "the Job will finish, but the broker may not record its result"
@@ -329,9 +358,13 @@ class Cleaner:
             succeeded, _, failed = metadata["labels"].get(render.KEEP, "").partition("-")
             limit = succeeded if outcome == "succeeded" else failed
             histories[metadata["labels"].get(render.HANDLER_HASH), outcome, limit].append(metadata)
-        await asyncio.gather(*(self._add_to_history(jobs, *history) for history, jobs in histories.items()))
+        await asyncio.gather(
+            *(self._add_to_history(jobs, *history) for history, jobs in histories.items())
+        )
 
-    async def _add_to_history(self, jobs: list[Live], handler: str | None, outcome: str, limit: str) -> None:
+    async def _add_to_history(
+        self, jobs: list[Live], handler: str | None, outcome: str, limit: str
+    ) -> None:
         """Label newly finished Jobs as reported, and delete the handler's oldest Jobs beyond its history limit.
 
         Args:
@@ -345,7 +378,9 @@ class Cleaner:
         async def report(metadata: Live) -> None:
             """Label a Job as reported. Its TTL is set only now, so that it cannot expire with an unread outcome."""
             ttl = metadata["labels"].get(render.TTL, "")
-            fields: dict[str, Any] = {"spec": {"ttlSecondsAfterFinished": int(ttl)}} if ttl.isdecimal() else {}
+            fields: dict[str, Any] = (
+                {"spec": {"ttlSecondsAfterFinished": int(ttl)}} if ttl.isdecimal() else {}
+            )
             labels = {render.REPORTED: "true", render.OUTCOME: outcome}
             await self._cluster.patch_job(metadata["name"], labels, **fields)
 
@@ -358,7 +393,9 @@ class Cleaner:
         # later one then sees the Jobs of both, and enforces the limit.
         excess += await self._find_excess_history(handler, outcome, int(limit))
         # "Background" deletion does not wait for the Jobs' pods, which have already finished.
-        await self._apply_to_each(lambda metadata: self._cluster.delete_job(metadata, "Background"), excess)
+        await self._apply_to_each(
+            lambda metadata: self._cluster.delete_job(metadata, "Background"), excess
+        )
 
     async def _find_excess_history(
         self,

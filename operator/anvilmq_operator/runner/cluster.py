@@ -33,7 +33,9 @@ POOL_INTERVAL_S: Final = 0.25
 _JOBS_PER_LOAD_STEP: Final = 120
 _WATCH_S: Final = 300
 _MAX_WARNING_AGE_S: Final = 60.0
-_START_WARNINGS: Final = "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
+_START_WARNINGS: Final = (
+    "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
+)
 """Omits the Event that each failed Job leaves. It explains no slow start, and their number grows with a loop."""
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
 _WATCHED: Final = {
@@ -73,7 +75,9 @@ class Cluster:
         self.own_selector = POOL_LABEL if pool.name == MANAGED_POOL else f"{POOL_LABEL}={pool.name}"
         self._configuration = credentials.load(access)
         self.handlers: dict[tuple[str, str], dict[str, Any]] = {}
-        self.turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(BULK_LANE))
+        self.turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(BULK_LANE)
+        )
         self.cleanup_turns = asyncio.Semaphore(BULK_LANE)
         self.followed_jobs: list[str] = []
         self.shared = SharedReads(clock)
@@ -81,7 +85,9 @@ class Cluster:
         self._warnings_due_at = 0.0
         self._session = aiohttp.ClientSession(
             self._configuration.host,
-            connector=aiohttp.TCPConnector(limit=0, ssl=credentials.stream_context(self._configuration)),
+            connector=aiohttp.TCPConnector(
+                limit=0, ssl=credentials.stream_context(self._configuration)
+            ),
             read_bufsize=1 << 15,
         )
 
@@ -102,7 +108,9 @@ class Cluster:
                 await event.wait()
         event.clear()
 
-    async def retry_until_available(self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]) -> T:
+    async def retry_until_available(
+        self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]
+    ) -> T:
         """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
 
         Every Kubernetes error is retried, even a 403, because an API server that is starting
@@ -131,7 +139,9 @@ class Cluster:
         await self._session.close()
         await self.kube.close()
 
-    async def find_shared(self, kind: str, name: str, since: float | None = None) -> dict[str, Any] | None:
+    async def find_shared(
+        self, kind: str, name: str, since: float | None = None
+    ) -> dict[str, Any] | None:
         """Return an object that many attempts need, or None if it does not exist. Raises KubeError."""
         return await self.shared.read(
             (kind, name), lambda: self.kube.find(kind, self.pool.namespace, name), since=since
@@ -151,15 +161,23 @@ class Cluster:
 
     async def delete_job(self, metadata: Mapping[str, Any], cascade: str = "Foreground") -> None:
         """Delete a Job and its pods. Raises KubeError."""
-        await self.kube.delete("Job", self.pool.namespace, metadata["name"], metadata["uid"], cascade=cascade)
+        await self.kube.delete(
+            "Job", self.pool.namespace, metadata["name"], metadata["uid"], cascade=cascade
+        )
 
     async def patch_job(
-        self, name: str, labels: Mapping[str, str], annotations: Mapping[str, str] | None = None, **fields: Any
+        self,
+        name: str,
+        labels: Mapping[str, str],
+        annotations: Mapping[str, str] | None = None,
+        **fields: Any,
     ) -> None:
         """Add labels and other fields to a Job, if it exists. Raises KubeError."""
         metadata = {"labels": labels, **({"annotations": annotations} if annotations else {})}
         try:
-            await self.kube.patch("Job", self.pool.namespace, name, {"metadata": metadata, **fields})
+            await self.kube.patch(
+                "Job", self.pool.namespace, name, {"metadata": metadata, **fields}
+            )
         except KubeError as error:
             if not error.is_not_found:
                 raise
@@ -167,14 +185,19 @@ class Cluster:
     async def jobs(self, *selectors: str) -> list[dict[str, Any]]:
         """Return the metadata of the attempts' Jobs that match all label selectors. Raises KubeError."""
         selector = ",".join((attempt.ATTEMPT, *selectors))
-        listing = self.kube.list("Job", self.pool.namespace, metadata_only=True, label_selector=selector)
+        listing = self.kube.list(
+            "Job", self.pool.namespace, metadata_only=True, label_selector=selector
+        )
         return [_summary(job) async for job in listing]
 
     async def completed_jobs(self) -> list[dict[str, Any]]:
         """Return the metadata of the pool's Jobs that are complete but not reported. Raises KubeError."""
         selector = f"{self.own_selector},{attempt.ATTEMPT},!{attempt.REPORTED}"
         listing = self.kube.list(
-            "Job", self.pool.namespace, label_selector=selector, field_selector="status.successful=1"
+            "Job",
+            self.pool.namespace,
+            label_selector=selector,
+            field_selector="status.successful=1",
         )
         return [_summary(job) async for job in listing if attempts.is_complete(job)]
 
@@ -187,12 +210,16 @@ class Cluster:
     async def pods(self, selector: str) -> list[dict[str, Any]]:
         """Return the pods that match a label selector, oldest first. Raises KubeError."""
         listing = self.kube.list("Pod", self.pool.namespace, label_selector=selector)
-        return sorted([pod async for pod in listing], key=lambda pod: pod["metadata"]["creationTimestamp"])
+        return sorted(
+            [pod async for pod in listing], key=lambda pod: pod["metadata"]["creationTimestamp"]
+        )
 
     def failed_pods(self) -> AsyncIterator[dict[str, Any]]:
         """Yield the pool's pods that have failed. Raises KubeError."""
         namespace = self.pool.namespace
-        return self.kube.list("Pod", namespace, label_selector=self.own_selector, field_selector="status.phase=Failed")
+        return self.kube.list(
+            "Pod", namespace, label_selector=self.own_selector, field_selector="status.phase=Failed"
+        )
 
     async def last_warning(self, subject: Live, since: float) -> str:
         """Return the message of the object's latest Event if that is a warning, or else an empty string.
@@ -207,9 +234,13 @@ class Cluster:
             # for them, and a flow with a long loop creates tens of thousands.
             started_at = self.now()
             if started_at >= self._warnings_due_at:
-                listing = self.kube.list("Event", self.pool.namespace, field_selector=_START_WARNINGS)
+                listing = self.kube.list(
+                    "Event", self.pool.namespace, field_selector=_START_WARNINGS
+                )
                 try:
-                    self._uids_with_warnings = {event["involvedObject"].get("uid", "") async for event in listing}
+                    self._uids_with_warnings = {
+                        event["involvedObject"].get("uid", "") async for event in listing
+                    }
                 except KubeError as error:
                     _log.warning("events_not_read", error=str(error))
                 # Wait 20 times as long as this request took, so that listing takes about 5% of the
@@ -228,38 +259,63 @@ class Cluster:
         async def read() -> None:
             live = await self.kube.find(model.WORKER_POOL, self.pool.namespace, self.pool.name)
             handlers = live["spec"].get("handlers", ()) if live else ()
-            self.handlers = {(queue, item["name"]): item for item in handlers for queue in item.get("queues", ())}
+            self.handlers = {
+                (queue, item["name"]): item for item in handlers for queue in item.get("queues", ())
+            }
 
         await self.shared.read("pool", read, interval_s=POOL_INTERVAL_S * self.load_factor)
 
-    async def live_owner(self, owner: HandlerOwner, since: float | None = None) -> HandlerOwner | None:
+    async def live_owner(
+        self, owner: HandlerOwner, since: float | None = None
+    ) -> HandlerOwner | None:
         """Return the resource with the owner's name, if it exists and the pool knows its UID. Raises KubeError."""
         live = await self.find_shared(owner.kind, owner.name, since)
         if live is None or "deletionTimestamp" in live["metadata"]:
             return None
         uid = live["metadata"]["uid"]
-        is_known = uid == owner.uid or any(item.get("owner", {}).get("uid") == uid for item in self.handlers.values())
+        is_known = uid == owner.uid or any(
+            item.get("owner", {}).get("uid") == uid for item in self.handlers.values()
+        )
         return HandlerOwner(owner.kind, owner.name, uid) if is_known else None
 
-    def read_log(self, pod: str, query: Mapping[str, str]) -> contextlib.AbstractAsyncContextManager[Any]:
+    def read_log(
+        self, pod: str, query: Mapping[str, str]
+    ) -> contextlib.AbstractAsyncContextManager[Any]:
         """Open a container's log. Raises aiohttp.ClientError or TimeoutError."""
-        return self._stream(f"/api/v1/namespaces/{self.pool.namespace}/pods/{pod}/log", query, "*/*")
+        return self._stream(
+            f"/api/v1/namespaces/{self.pool.namespace}/pods/{pod}/log", query, "*/*"
+        )
 
-    def watch(self, kind: str, selectors: Mapping[str, str]) -> contextlib.AbstractAsyncContextManager[Any]:
+    def watch(
+        self, kind: str, selectors: Mapping[str, str]
+    ) -> contextlib.AbstractAsyncContextManager[Any]:
         """Open a watch, which starts with an event for each object. Raises aiohttp.ClientError or TimeoutError."""
         prefix, plural, accept = _WATCHED[kind]
         # Version 0 accepts the API server's cache as it is. On an old etcd, a quiet kind's cache
         # never counts as fresh.
-        query = {"watch": "true", "resourceVersion": "0", "timeoutSeconds": str(_WATCH_S), **selectors}
+        query = {
+            "watch": "true",
+            "resourceVersion": "0",
+            "timeoutSeconds": str(_WATCH_S),
+            **selectors,
+        }
         return self._stream(f"{prefix}/namespaces/{self.pool.namespace}/{plural}", query, accept)
 
     @contextlib.asynccontextmanager
-    async def _stream(self, path: str, query: Mapping[str, str], accept: str) -> AsyncIterator[aiohttp.StreamReader]:
+    async def _stream(
+        self, path: str, query: Mapping[str, str], accept: str
+    ) -> AsyncIterator[aiohttp.StreamReader]:
         token = self._configuration.get_api_key_with_prefix("BearerToken")
-        headers = {"Accept": accept, "Accept-Encoding": "identity", **({"Authorization": token} if token else {})}
+        headers = {
+            "Accept": accept,
+            "Accept-Encoding": "identity",
+            **({"Authorization": token} if token else {}),
+        }
         # The read timeout detects a connection that has silently died.
         timeout = aiohttp.ClientTimeout(sock_connect=10, sock_read=_WATCH_S + 10)
-        async with self._session.get(path, params=query, headers=headers, timeout=timeout) as response:
+        async with self._session.get(
+            path, params=query, headers=headers, timeout=timeout
+        ) as response:
             response.raise_for_status()
             yield response.content
 

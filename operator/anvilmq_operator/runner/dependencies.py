@@ -22,7 +22,9 @@ from anvilmq_proto.v1.flow_service_pb2 import (
 _MAX_CHILDREN: Final = 1_000
 
 
-async def find_unsettled(app: Anvil, shared: SharedReads, nodes: Lineage, since: float | None) -> set[str] | None:
+async def find_unsettled(
+    app: Anvil, shared: SharedReads, nodes: Lineage, since: float | None
+) -> set[str] | None:
     """Return the IDs of the jobs that a step depends on and whose pods may still be running.
 
     Those are the jobs that started but that no worker completed. The dependencies of the loops and
@@ -86,7 +88,9 @@ async def _read_dependencies(app: Anvil, step: FlowTree, graph_id: str) -> set[s
 
 async def _read(app: Anvil, job_id: str, depth: int = 0) -> FlowTree:
     """Fetch the tree that starts at a job. A `depth` of 0 selects the broker's default number of levels."""
-    request = GetFlowRequest(job_id=job_id, depth=depth, max_children=_MAX_CHILDREN, subtree_only=True)
+    request = GetFlowRequest(
+        job_id=job_id, depth=depth, max_children=_MAX_CHILDREN, subtree_only=True
+    )
     return (await app.client.call(GetFlowResponse, request)).root
 
 

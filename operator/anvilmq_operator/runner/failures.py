@@ -56,7 +56,9 @@ class Failures:
             # Forget a saved record unless an attempt is following its Job. A later attempt reads it
             # from the Job.
             needed = self._unsaved.union(self._cluster.followed_jobs)
-            self._records = {name: record for name, record in self._records.items() if name in needed}
+            self._records = {
+                name: record for name, record in self._records.items() if name in needed
+            }
 
     async def _save_all(self) -> None:
         """Annotate each Job that has an unsaved failure. A denied or invalid patch is logged and not repeated."""
@@ -66,7 +68,9 @@ class Failures:
             # Some of these failures may be old, because a watch that reconnects reports failed pods
             # again. Skip the Jobs that are gone, or whose REPORTED label shows that the broker no
             # longer needs their outcome.
-            unreported = await self._cluster.jobs(self._cluster.own_selector, f"!{attempt.REPORTED}")
+            unreported = await self._cluster.jobs(
+                self._cluster.own_selector, f"!{attempt.REPORTED}"
+            )
             self._unsaved -= names - {metadata["name"] for metadata in unreported}
         for name in names & self._unsaved:
             try:

@@ -49,13 +49,19 @@ class ManagedRunner:
             await self._cluster.wait_for(self._pods.watches.pool_changed, RECHECK_S)
 
     def _resolve(self, queue: str, name: str) -> JobDef[Any, Any] | None:
-        is_known = (queue, name) in self._cluster.handlers or revisions.template_of(self._cluster, queue, name)
+        is_known = (queue, name) in self._cluster.handlers or revisions.template_of(
+            self._cluster, queue, name
+        )
         return JobDef(self._app, queue, name, {}, self._run, ()) if is_known else None
 
     async def _run(self, job: Job, payload: bytes) -> object:
         try:
             handler = await self._handler_for(job)
-            sender = senders.create(self._app, handler.http, is_secret_optional=True) if handler.http else None
+            sender = (
+                senders.create(self._app, handler.http, is_secret_optional=True)
+                if handler.http
+                else None
+            )
         except (model.Malformed, ValueError) as error:
             return await senders.failing(error)(job, payload)
         if sender is None:
@@ -84,7 +90,8 @@ class ManagedRunner:
         if owner := revisions.template_of(self._cluster, *key):
             notes = Notes(job)
             handler = await self._cluster.retry_until_available(
-                lambda: revisions.find_handler(self._app, self._cluster, job, owner), notes.report_blocked
+                lambda: revisions.find_handler(self._app, self._cluster, job, owner),
+                notes.report_blocked,
             )
             notes.clear_blocked()
             return model.parse(handler, Handler)

@@ -86,7 +86,9 @@ class PodAttempt:
         self._notes = notes
         self._waiter = waiter
         self._workspace = StepWorkspace(kubernetes, app, notes, job.flow_id or "")
-        self._start_reports = StartReports(kubernetes, self._workspace, notes, waiter, handler.start_timeout_seconds)
+        self._start_reports = StartReports(
+            kubernetes, self._workspace, notes, waiter, handler.start_timeout_seconds
+        )
         self._stopping = Stopping(kubernetes, watches, cleaner, app, handler, job, notes, waiter)
         self._deadline = Deadline(handler.active_deadline_seconds, job, notes, self._clock.wall_ms)
         self._store_labels: dict[str, str] = {}
@@ -100,7 +102,9 @@ class PodAttempt:
         try:
             result = await self._run_until_deadline(await self._read_job(), payload)
         except errors.PermissionDenied as error:
-            raise HandlerFailed(f"{error}; give the pool's token the read and work scopes") from None
+            raise HandlerFailed(
+                f"{error}; give the pool's token the read and work scopes"
+            ) from None
         except HandlerFailed as error:
             await self._end(error)
             await self._check_template_exists(error)
@@ -110,7 +114,8 @@ class PodAttempt:
 
     async def stop(self) -> None:
         """Delete the Job of a cancelled attempt, and wait until its pod has terminated or is given up as lost."""
-        self._waiter.require_fresh_reads()  # A cached read from before the cancellation could miss the Job.
+        # A cached read from before the cancellation could miss the Job.
+        self._waiter.require_fresh_reads()
         await self._stopping.wait_for((predecessors.of_job(self._job.id),))
 
     async def close(self) -> None:
@@ -132,7 +137,9 @@ class PodAttempt:
         self._store_labels = await waiter.shared_read("store", self._cleaner.store_labels)
         if flow_id := job.flow_id:
             self._lineage = await waiter.request(
-                lambda: lineage.fetch(self._app, self._cluster.shared.read, flow_id, job.id, waiter.since)
+                lambda: lineage.fetch(
+                    self._app, self._cluster.shared.read, flow_id, job.id, waiter.since
+                )
             )
         if self._lineage:
             return self._lineage[-1].root.job
@@ -159,8 +166,14 @@ class PodAttempt:
         """
         owner = self._handler.owner
         is_step = owner is not None and owner.kind == model.FLOW_TEMPLATE
-        if owner and is_step and await self._waiter.request(lambda: self._cluster.live_owner(owner)) != owner:
-            raise HandlerRemoved(f"FlowTemplate {owner.name} was deleted: {error.reason}", permanent=True) from None
+        if (
+            owner
+            and is_step
+            and await self._waiter.request(lambda: self._cluster.live_owner(owner)) != owner
+        ):
+            raise HandlerRemoved(
+                f"FlowTemplate {owner.name} was deleted: {error.reason}", permanent=True
+            ) from None
 
     async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
         """Run the attempt within the handler's activeDeadlineSeconds, a limit that spans the job's attempts.
@@ -182,7 +195,9 @@ class PodAttempt:
                 raise
             # The backoff decides whether a retry would start in time, and only the full view
             # includes it.
-            full = await self._waiter.request(lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL))
+            full = await self._waiter.request(
+                lambda: self._cleaner.fetch(self._job.id, types_pb2.JOB_VIEW_FULL)
+            )
             raise self._deadline.final_error(error, full.policy.backoff) from None
 
     def _apply_deadline(self, limit: TimeLimit) -> None:
@@ -209,13 +224,18 @@ class PodAttempt:
                 with self._cluster.following(name), self._watches.view(name) as view:
                     # The job's progress, which the broker stores, names the last Job that had a
                     # pod. If someone has deleted that Job, it must not be created again.
-                    was_created = replacement == adopted_number or name == self._notes.progress.kubernetes_job
+                    was_created = (
+                        replacement == adopted_number or name == self._notes.progress.kubernetes_job
+                    )
                     if not was_created:
                         is_first_pod = self._job.starts == 1 and not replacement
-                        await self._stopping.wait_for_predecessors(self._lineage, is_first_pod=is_first_pod)
+                        await self._stopping.wait_for_predecessors(
+                            self._lineage, is_first_pod=is_first_pod
+                        )
                         view.start(await self._create(attempt, replacement, payload, stored))
                     else:
-                        view.invalidate()  # The view has missed the Job's earlier events, so force a fresh read.
+                        # The view has missed the Job's earlier events, so force a fresh read.
+                        view.invalidate()
                     self._unstopped_job = name
                     self._deadline.start()
                     self._apply_deadline(limit)
@@ -234,7 +254,9 @@ class PodAttempt:
         """Return the replacement number of the attempt's latest Job. Its payload and template may be outdated."""
         if self._job.starts == 1:
             return None
-        numbers = [item["labels"].get(render.REPLACEMENT, "0") for item in await self._jobs_of(attempt)]
+        numbers = [
+            item["labels"].get(render.REPLACEMENT, "0") for item in await self._jobs_of(attempt)
+        ]
         return max((int(number) for number in numbers if number.isdecimal()), default=None)
 
     async def _jobs_of(self, attempt: render.AttemptId) -> Sequence[Live]:
@@ -251,7 +273,9 @@ class PodAttempt:
         for metadata in await self._jobs_of(attempt):
             if metadata["name"] != successor:
                 # A deletion in the foreground would wait for a pod on a lost node.
-                await self._waiter.unless_refused(partial(self._cluster.delete_job, metadata, "Background"))
+                await self._waiter.unless_refused(
+                    partial(self._cluster.delete_job, metadata, "Background")
+                )
 
     async def _refresh_owner(self) -> bool:
         """Update the UID of the handler's owner. If the owner is missing, report the job as blocked and return False.
@@ -264,7 +288,9 @@ class PodAttempt:
             return True
         if (live := await self._cluster.live_owner(owner, self._waiter.since)) is None:
             remedy = "check that it is Ready and that the operator is running"
-            self._notes.report_blocked("OwnerMissing", f"{owner.kind} {owner.name} was deleted or recreated; {remedy}")
+            self._notes.report_blocked(
+                "OwnerMissing", f"{owner.kind} {owner.name} was deleted or recreated; {remedy}"
+            )
             return False
         self._handler = replace(self._handler, owner=live)
         return True
@@ -290,7 +316,11 @@ class PodAttempt:
                         job = self._render(attempt, replacement, payload)
                         if self._handler.workspace is not None:
                             await self._workspace.attach(
-                                job, self._handler, self._lineage, self._waiter.since, is_replacement=replacement > 0
+                                job,
+                                self._handler,
+                                self._lineage,
+                                self._waiter.since,
+                                is_replacement=replacement > 0,
                             )
                         created = await self._cluster.create_job(job)
                         self._notes.clear_blocked()
@@ -303,12 +333,18 @@ class PodAttempt:
                 if error.reason == "AlreadyExists":
                     return None
                 if error.is_invalid and not error.is_denied:
-                    raise HandlerFailed(f"Kubernetes rejected the request: {error.message}") from None
+                    raise HandlerFailed(
+                        f"Kubernetes rejected the request: {error.message}"
+                    ) from None
                 if error.is_denied:
                     remedy = await self._workspace.quota_remedy(error)
-                    self._notes.report_blocked("JobRefused", pods.without_subject(error.message) + remedy)
+                    self._notes.report_blocked(
+                        "JobRefused", pods.without_subject(error.message) + remedy
+                    )
                 else:
-                    self._notes.report_blocked("KubernetesUnavailable", f"waiting for the Kubernetes API: {error}")
+                    self._notes.report_blocked(
+                        "KubernetesUnavailable", f"waiting for the Kubernetes API: {error}"
+                    )
             self._start_reports.check_timeout(self._notes.cause)
             # The delay grows with the wait, up to a limit.
             delay_s = max(self._start_reports.waited_s() / 4, cluster.RETRY_S)
@@ -316,7 +352,8 @@ class PodAttempt:
             can_expire = is_first_pod and stored.expires_at_ms > 0
             if can_expire and stored.expires_at_ms <= self._clock.wall_ms():
                 raise HandlerFailed(
-                    with_detail("the job expired before it could start", self._notes.cause), permanent=True
+                    with_detail("the job expired before it could start", self._notes.cause),
+                    permanent=True,
                 )
 
     def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
@@ -345,7 +382,9 @@ class PodAttempt:
         disrupted_pods = set[str]()
         while True:
             is_start_overdue = self._start_reports.is_overdue()
-            live, job_pods = await self._observe(name, view, must_read=bool(disruption) or is_start_overdue)
+            live, job_pods = await self._observe(
+                name, view, must_read=bool(disruption) or is_start_overdue
+            )
             live = await self._check_job(name, live, job_pods)
             # A Job from AnvilMQ 0.2 has a podFailurePolicy, and replaces a disrupted pod itself.
             replaces_own_pods = "podFailurePolicy" in live["spec"]
@@ -366,7 +405,9 @@ class PodAttempt:
                 await self._wait_for_disrupted(view, job_pods, disruption)
             elif attempts.is_complete(live):
                 return await self._succeed(live, job_pods, job_pods)
-            elif attempts.finished_condition(live) is not None or attempts.is_failure_due(live, job_pods):
+            elif attempts.finished_condition(live) is not None or attempts.is_failure_due(
+                live, job_pods
+            ):
                 raise await self._failure(live, job_pods)
             elif self._start_reports.is_waiting(job_pods):
                 await self._start_reports.report(live, job_pods, view, is_overdue=is_start_overdue)
@@ -399,7 +440,9 @@ class PodAttempt:
         if not has_store_labels:
             # The Job predates an upgrade or a restore, so its database ID is missing or outdated.
             # Update it, because the clean-up avoids stopping the Jobs of another database.
-            await self._waiter.unless_refused(lambda: self._cluster.patch_job(name, self._store_labels))
+            await self._waiter.unless_refused(
+                lambda: self._cluster.patch_job(name, self._store_labels)
+            )
         self._copy_log(name, job_pods)
         if job_pods and not attempts.recorded_failure(live):
             self._failures.note(job_pods[-1])
@@ -407,7 +450,9 @@ class PodAttempt:
             raise pod_ran_out_of_time(self._notes.cause)
         return self._failures.include_in(live)
 
-    async def _wait_for_disrupted(self, view: JobView, job_pods: Sequence[Live], disruption: str) -> None:
+    async def _wait_for_disrupted(
+        self, view: JobView, job_pods: Sequence[Live], disruption: str
+    ) -> None:
         """Raise _Disrupted once the disrupted pod has stopped or is considered lost, after copying the rest of its log.
 
         While the pod may still be running, pause briefly and return, so that the caller checks
@@ -421,7 +466,9 @@ class PodAttempt:
         await self._drain_log(0 if is_lost else _LOG_DRAIN_S)
         raise _Disrupted(disruption)
 
-    async def _observe(self, name: str, view: JobView, *, must_read: bool) -> tuple[Live | None, Sequence[Live]]:
+    async def _observe(
+        self, name: str, view: JobView, *, must_read: bool
+    ) -> tuple[Live | None, Sequence[Live]]:
         """Return the Job, or None if it is gone, and its pods, oldest first.
 
         The watches can lag, so their view is trusted only while the Job is starting or running.
@@ -436,14 +483,24 @@ class PodAttempt:
                 return live, job_pods
             has_one_pod = len(job_pods) == 1
             is_job_deleting = pods.is_deleting(live)
-            if has_one_pod and not is_job_deleting and attempts.has_succeeded(live, job_pods[0], self._clock.wall_ms()):
+            if (
+                has_one_pod
+                and not is_job_deleting
+                and attempts.has_succeeded(live, job_pods[0], self._clock.wall_ms())
+            ):
                 # Reading that one pod confirms a success, and is cheaper than reading the Job and
                 # listing its pods.
-                pod = await self._waiter.request(partial(self._cluster.find_pod, job_pods[0]["metadata"]["name"]))
+                pod = await self._waiter.request(
+                    partial(self._cluster.find_pod, job_pods[0]["metadata"]["name"])
+                )
                 if pod is not None and attempts.has_succeeded(live, pod, self._clock.wall_ms()):
                     return live, [pod]
         live = await self._waiter.request(lambda: self._cluster.find_job(name))
-        listed = await self._waiter.request(lambda: self._cluster.pods(f"{render.JOB_NAME}={name}")) if live else []
+        listed = (
+            await self._waiter.request(lambda: self._cluster.pods(f"{render.JOB_NAME}={name}"))
+            if live
+            else []
+        )
         view.replace(live, listed)
         return live, listed
 
@@ -485,7 +542,9 @@ class PodAttempt:
         else:
             self._notes.clear_blocked()
 
-    async def _succeed(self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]) -> object:
+    async def _succeed(
+        self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]
+    ) -> object:
         """Record the Job's success, and return the result of the pod among `candidates` that has succeeded.
 
         `candidates` is the subset of `job_pods` that may supply the result. The caller can leave
@@ -498,7 +557,13 @@ class PodAttempt:
         # Read the result first, because the pod could be deleted while the rest of its log is
         # copied.
         result = await pod_results.read(
-            self._cluster, self._job, self._notes, live, candidates, self._log, max_wait_s=self._log_max_wait_s()
+            self._cluster,
+            self._job,
+            self._notes,
+            live,
+            candidates,
+            self._log,
+            max_wait_s=self._log_max_wait_s(),
         )
         await self._drain_log(_LOG_DRAIN_S)
         return result

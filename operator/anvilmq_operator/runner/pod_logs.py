@@ -45,7 +45,9 @@ class PodLog:
         self._has_pod_ended = False
         is_adopted = notes.progress.pod == self.name
         self._positions = notes.progress.log_positions if is_adopted else {}
-        self._has_prefix = len(pod["spec"]["containers"]) + len(pod["spec"].get("initContainers", ())) > 1
+        self._has_prefix = (
+            len(pod["spec"]["containers"]) + len(pod["spec"].get("initContainers", ())) > 1
+        )
         job.log(f"{'resuming' if is_adopted else 'running in'} pod {self.name}")
         notes.progress.pod, notes.progress.log_positions = self.name, self._positions
         notes.save()
@@ -81,7 +83,8 @@ class PodLog:
         """
         failures = 0
         while True:
-            updated = self._updated  # Taken before the read, so that an update during the read is not missed.
+            # Taken before the read, so that an update during the read is not missed.
+            updated = self._updated
             state = pod_status.container_state(self._pod, container)
             is_final_read = self._has_pod_ended or ("terminated" in state and not restarts)
             has_started = bool(state.keys() - {"waiting"})
@@ -93,7 +96,9 @@ class PodLog:
             else:
                 failures = 0
             if failures == _FINAL_TRIES:
-                self._job.log(f"cannot read the log of container {container}: {error}", level="warning")
+                self._job.log(
+                    f"cannot read the log of container {container}: {error}", level="warning"
+                )
             if is_final_read and (not error or failures >= _FINAL_TRIES):
                 return
             # Read again when the pod changes, or else after a delay. A stream can end without a

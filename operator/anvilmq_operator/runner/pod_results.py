@@ -54,9 +54,12 @@ async def read(
         results.warn_of_killed_processes(pod, notes)
         if source not in results.FROM_LOG:
             return results.from_message(job, pod, container, source)
-        copied_lines = log.last_lines if log else {}  # A match with the copied log saves a second read.
+        # A match with the copied log saves a second read.
+        copied_lines = log.last_lines if log else {}
         name = pod["metadata"]["name"]
-        line, longest_length = await _last_line(kubernetes, notes, name, container, copied_lines, max_wait_s)
+        line, longest_length = await _last_line(
+            kubernetes, notes, name, container, copied_lines, max_wait_s
+        )
         # The container runtime splits a long line into pieces, so `line` may be only the end of the
         # result. An earlier line as long as a full piece reveals that, so pass `longest_length`.
         return results.from_last_line(notes, pod, line, longest_length, source)
@@ -65,7 +68,12 @@ async def read(
 
 
 async def _last_line(
-    kubernetes: Cluster, notes: Notes, pod: str, container: str, copied: Mapping[str, bytes], max_wait_s: float
+    kubernetes: Cluster,
+    notes: Notes,
+    pod: str,
+    container: str,
+    copied: Mapping[str, bytes],
+    max_wait_s: float,
 ) -> tuple[bytes, int]:
     """Return the container's last line, and the length of the longest line that was read before it.
 
@@ -97,7 +105,9 @@ async def _last_line(
                 problem = results.quote(last)
         except aiohttp.ClientResponseError as error:
             if error.status == 404:
-                raise results.Unusable(f"pod {pod} was deleted before its log was read; {_RUN_AGAIN}") from None
+                raise results.Unusable(
+                    f"pod {pod} was deleted before its log was read; {_RUN_AGAIN}"
+                ) from None
             problem = f"{error.status} {error.message}"
             is_outage = error.status != 400  # Waiting does not fix a Bad Request.
         except (aiohttp.ClientError, TimeoutError) as error:
@@ -108,7 +118,9 @@ async def _last_line(
             tries += 1
         if tries >= LOG_TRIES:
             raise results.Unusable(f"the log of pod {pod} cannot be read ({problem}); {_RUN_AGAIN}")
-        notes.report_blocked("KubernetesUnavailable", f"waiting for the log of pod {pod}: {problem}")
+        notes.report_blocked(
+            "KubernetesUnavailable", f"waiting for the log of pod {pod}: {problem}"
+        )
         await kubernetes.clock.sleep(cluster.RETRY_S)
 
 
@@ -124,7 +136,8 @@ async def _scan_tail(
 
 async def _scan(kubernetes: Cluster, pod: str, query: Mapping[str, str]) -> tuple[int, bytes, int]:
     """Return the number of lines, the last line, and the length of the longest line before it."""
-    splitter = output.LineSplitter(MAX_RESULT_BYTES + 100)  # Cuts longer lines. The margin covers the timestamp.
+    # Cuts longer lines. The margin covers the timestamp.
+    splitter = output.LineSplitter(MAX_RESULT_BYTES + 100)
     count = 0
     last = b""
     longest = 0

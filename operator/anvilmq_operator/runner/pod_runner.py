@@ -87,7 +87,9 @@ class PodRunner:
             If the runner stops first, `_until_handover` releases the job and leaves the pod for the
             next runner.
             """
-            attempt = PodAttempt(self.cluster, self.watches, self._cleaner, self._failures, self._app, handler, job)
+            attempt = PodAttempt(
+                self.cluster, self.watches, self._cleaner, self._failures, self._app, handler, job
+            )
             try:
                 return await self._until_handover(attempt.run(payload))
             except asyncio.CancelledError:

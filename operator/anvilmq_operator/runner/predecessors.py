@@ -48,7 +48,9 @@ def of_job(job_id: str) -> Predecessor:
     return Predecessor(Kind.OWN_JOB, f"{attempt.JOB_ID}={job_id}")
 
 
-def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_first_pod: bool) -> tuple[Predecessor, ...]:
+def find(
+    job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_first_pod: bool
+) -> tuple[Predecessor, ...]:
     """Return selectors for the pods that a job's next pod must wait for if their attempts have ended.
 
     Args:
@@ -62,11 +64,15 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
     whole_flow = f"{attempt.FLOW_ID}={job.flow_id}"
     is_in_wide_loop = _width(nodes) >= WIDE_LOOP
     # A clean-up step waits for the pods of the graph that it cleans up after.
-    predecessors = [Predecessor(Kind.CLEANUP, selector) for selector in lineage.cleaned_graphs(nodes)]
+    predecessors = [
+        Predecessor(Kind.CLEANUP, selector) for selector in lineage.cleaned_graphs(nodes)
+    ]
     if not is_first_pod:
         predecessors.append(of_job(job.id))
     if job.group_id:
-        predecessors.append(Predecessor(Kind.GROUP, f"{attempt.GROUP_HASH}={labels[attempt.GROUP_HASH]}"))
+        predecessors.append(
+            Predecessor(Kind.GROUP, f"{attempt.GROUP_HASH}={labels[attempt.GROUP_HASH]}")
+        )
     if job.scheduler:
         selector = f"{attempt.SCHEDULER_HASH}={labels[attempt.SCHEDULER_HASH]}"
         if is_in_wide_loop:
@@ -82,7 +88,9 @@ def find(job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_firs
     if unsettled is None or len(unsettled) > _MAX_LISTED_JOBS:
         predecessors.append(Predecessor(Kind.DEPENDENCY, whole_flow))
     elif unsettled:
-        predecessors.append(Predecessor(Kind.DEPENDENCY, f"{attempt.JOB_ID} in ({','.join(sorted(unsettled))})"))
+        predecessors.append(
+            Predecessor(Kind.DEPENDENCY, f"{attempt.JOB_ID} in ({','.join(sorted(unsettled))})")
+        )
     was_retried_manually = bool(nodes) and nodes[-1].root.job.starts_before_retry != 0
     if was_retried_manually and not is_in_wide_loop:
         # A retry can restart a step while the pod of a later step is still terminating.

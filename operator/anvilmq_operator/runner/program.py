@@ -45,7 +45,10 @@ def main() -> int:
 
 
 async def _serve(config: RunnerConfig) -> None:
-    async with Anvil() as app, running(app, config, settings.read_access(), f":{pool.HTTP_PORT}") as (worker, stop):
+    async with (
+        Anvil() as app,
+        running(app, config, settings.read_access(), f":{pool.HTTP_PORT}") as (worker, stop),
+    ):
         # Decoded objects have no cycles, so collect rarely, and skip the modules that are now
         # loaded.
         gc.freeze()
@@ -57,7 +60,11 @@ async def _serve(config: RunnerConfig) -> None:
 
 @contextlib.asynccontextmanager
 async def running(
-    app: Anvil, config: RunnerConfig, access: Access, address: str | None = None, clock: Clock | None = None
+    app: Anvil,
+    config: RunnerConfig,
+    access: Access,
+    address: str | None = None,
+    clock: Clock | None = None,
 ) -> AsyncIterator[tuple[Worker | SharedWorker, Callable[[], None]]]:
     """Run the handlers on an app. Yield the worker, and a function that starts a graceful shutdown.
 
@@ -71,33 +78,49 @@ async def running(
         worker: Worker | SharedWorker
         # A config without handlers means that they are read from the WorkerPool later, so any of
         # them may run pods.
-        may_run_pods = not config.handlers or any(handler.pod is not None for handler in config.handlers)
+        may_run_pods = not config.handlers or any(
+            handler.pod is not None for handler in config.handlers
+        )
         if may_run_pods:
             # Deferred so that a pool with only HTTP handlers does not load the Kubernetes client.
             from anvilmq_operator.runner import managed, pod_runner
 
-            pods = await stack.enter_async_context(pod_runner.started(config.pool, access, app, clock))
+            pods = await stack.enter_async_context(
+                pod_runner.started(config.pool, access, app, clock)
+            )
         # A managed pool with pods gets a ManagedRunner, which loads a handler when its job arrives.
         loads_handlers_on_demand = is_managed and pods is not None
         if not loads_handlers_on_demand:
             _define_handlers(app, config, pods, stack)
         if is_managed:
             # The memory limit decides how many jobs can run across all queues.
-            total = max(config.concurrency, (settings.read_memory_limit_mib() - _BASE_MIB) // _RUN_MIB)
+            total = max(
+                config.concurrency, (settings.read_memory_limit_mib() - _BASE_MIB) // _RUN_MIB
+            )
             worker = SharedWorker(
-                app, concurrency=config.concurrency, total=total, name=config.pool.worker_name, http=address
+                app,
+                concurrency=config.concurrency,
+                total=total,
+                name=config.pool.worker_name,
+                http=address,
             )
             stack.push_async_callback(worker.stop)
             if pods is None:
                 # False means that the queue is not detached: its HTTP handlers run inside this
                 # process.
-                await worker.serve({queue: False for handler in config.handlers for queue in handler.queues})
+                await worker.serve(
+                    {queue: False for handler in config.handlers for queue in handler.queues}
+                )
             else:
-                following = pods.tasks.create_task(managed.ManagedRunner(app, worker, pods).follow())
+                following = pods.tasks.create_task(
+                    managed.ManagedRunner(app, worker, pods).follow()
+                )
                 stack.callback(following.cancel)
         else:
             pools = _worker_pools(config, detached=pods is not None)
-            worker = Worker(app, pools=pools, prefetch=0, name=config.pool.worker_name, http=address)
+            worker = Worker(
+                app, pools=pools, prefetch=0, name=config.pool.worker_name, http=address
+            )
             await stack.enter_async_context(worker)
         stopping = asyncio.Event()
         shutdown = asyncio.create_task(_shut_down(worker, pods, stopping, clock))
@@ -120,7 +143,9 @@ def _define_handlers(
         )
         if handler.http is not None:
             try:
-                sender = senders.create(app, handler.http, is_secret_optional=handler.owner is not None)
+                sender = senders.create(
+                    app, handler.http, is_secret_optional=handler.owner is not None
+                )
             except ValueError as error:
                 if handler.owner is None:
                     raise
@@ -152,7 +177,9 @@ async def _shut_down(
     # reach the broker, its lease expires, which counts against the job as a stall. So wait for the
     # worker to reconnect.
     give_up_ms = clock.monotonic_ms() + pool.HANDOVER_S * 1_000
-    while pods is not None and pods.is_busy and not worker.ready and clock.monotonic_ms() < give_up_ms:
+    while (
+        pods is not None and pods.is_busy and not worker.ready and clock.monotonic_ms() < give_up_ms
+    ):
         await clock.sleep(0.1)
     # Drain first, so that the released jobs are not delivered to this worker again.
     worker.drain()

@@ -19,10 +19,14 @@ def template_of(cluster: Cluster, queue: str, name: str) -> dict[str, str] | Non
     template, _, step = name.partition("/")
     if inline.step_target(template, step) != (queue, name):
         return None
-    return next((item["owner"] for (served, _), item in cluster.handlers.items() if served == queue), None)
+    return next(
+        (item["owner"] for (served, _), item in cluster.handlers.items() if served == queue), None
+    )
 
 
-async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, str]) -> dict[str, Any]:
+async def find_handler(
+    app: Anvil, cluster: Cluster, job: Job, owner: dict[str, str]
+) -> dict[str, Any]:
     """Return a step's handler from the revision that its run is pinned to, or the current one if it is not pinned.
 
     A pinned run keeps the version of the FlowTemplate that it started with, whose handlers the
@@ -35,9 +39,12 @@ async def find_handler(app: Anvil, cluster: Cluster, job: Job, owner: dict[str, 
     # runner keeps serving the queue. A placeholder must never run.
     current = None if PLACEHOLDER in job.name else cluster.handlers.get((job.queue, job.name))
     stored = await app.client.call(GetJobResponse, GetJobRequest(job_id=job.id))
-    pinned_hash = stored.pinned_spec_hashes.get(owner["name"], "")  # Empty if the run is not pinned.
+    # Empty if the run is not pinned.
+    pinned_hash = stored.pinned_spec_hashes.get(owner["name"], "")
     if pinned_hash:
-        revision = await cluster.find_shared(REVISION, revision_name(owner["uid"], pinned_hash), since)
+        revision = await cluster.find_shared(
+            REVISION, revision_name(owner["uid"], pinned_hash), since
+        )
         saved_handlers = revision["data"]["handlers"] if revision else []
         for handler in saved_handlers:
             if handler["name"] == job.name:

@@ -58,9 +58,15 @@ def _header_source(request: Http, *, is_optional: bool) -> Callable[[], Mapping[
             if request.headers_from is not None:
                 # Names that start with two dots belong to the kubelet.
                 paths = Path(pool.headers_directory(request.headers_from.secret_name)).iterdir()
-                secret = {path.name: path.read_text("utf-8").strip() for path in paths if path.name[:2] != ".."}
+                secret = {
+                    path.name: path.read_text("utf-8").strip()
+                    for path in paths
+                    if path.name[:2] != ".."
+                }
                 if is_optional and not secret:
-                    raise ValueError(f"Secret {request.headers_from.secret_name} does not exist or is empty")
+                    raise ValueError(
+                        f"Secret {request.headers_from.secret_name} does not exist or is empty"
+                    )
                 headers |= secret
             for name, value in headers.items():
                 check_header(name, value)

@@ -37,7 +37,12 @@ class SharedReads:
         return self._clock.monotonic_ms() / 1_000
 
     async def read(
-        self, key: Hashable, call: Callable[[], Awaitable[T]], *, since: float | None = None, interval_s: float = 0.0
+        self,
+        key: Hashable,
+        call: Callable[[], Awaitable[T]],
+        *,
+        since: float | None = None,
+        interval_s: float = 0.0,
     ) -> T:
         """Return the result of the key's latest call if it started after `since`, and otherwise make a new call.
 

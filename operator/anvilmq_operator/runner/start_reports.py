@@ -25,7 +25,12 @@ class StartReports:
     """Measures how long a pod has been waiting to start, and reports the cause as the job's blocking reason."""
 
     def __init__(
-        self, cluster: Cluster, workspace: StepWorkspace, notes: Notes, waiter: Waiter, timeout_s: int
+        self,
+        cluster: Cluster,
+        workspace: StepWorkspace,
+        notes: Notes,
+        waiter: Waiter,
+        timeout_s: int,
     ) -> None:
         self._cluster = cluster
         self._workspace = workspace
@@ -67,7 +72,9 @@ class StartReports:
     def check_timeout(self, cause: str) -> None:
         """Raise HandlerFailed if the wait is too long."""
         if self.is_overdue():
-            raise HandlerFailed(with_detail(f"the pod did not start within {self._timeout_s} seconds", cause))
+            raise HandlerFailed(
+                with_detail(f"the pod did not start within {self._timeout_s} seconds", cause)
+            )
 
     def recheck_s(self, longest_s: float) -> float:
         """Return the time until the next report, which grows to 5% of the time waited so far.
@@ -80,7 +87,9 @@ class StartReports:
             interval_s = min(interval_s, self._timeout_s)
         return min(interval_s, longest_s)
 
-    async def report(self, job: Live, job_pods: Sequence[Live], view: JobView, *, is_overdue: bool) -> None:
+    async def report(
+        self, job: Live, job_pods: Sequence[Live], view: JobView, *, is_overdue: bool
+    ) -> None:
         """Report what delays the Job's pod, unless `view`, which a watch keeps current, shows that it has started.
 
         `is_overdue` means that the start timeout had passed before `job_pods` were read. Only then
@@ -104,7 +113,8 @@ class StartReports:
         they are read only after a few seconds of waiting. The claim is also read as soon as the
         status shows a problem.
         """
-        since = self._cluster.now() - RECHECK_S / 2  # Cached reads are accepted if they started after this time.
+        # Cached reads are accepted if they started after this time.
+        since = self._cluster.now() - RECHECK_S / 2
         waited_s = self.waited_s()
         if pod is not None:
             cause = attempts.start_problem(pod)
@@ -112,13 +122,22 @@ class StartReports:
             cause = "the Job is suspended" if job["spec"].get("suspend") else ""
         if cause or waited_s >= RECHECK_S:
             # A problem with the workspace's claim is more specific than the pod's own status.
-            cause = await self._waiter.request(lambda: self._workspace.start_problem(job, since)) or cause
+            cause = (
+                await self._waiter.request(lambda: self._workspace.start_problem(job, since))
+                or cause
+            )
         # Read the Events after RECHECK_S, or at the start timeout if that comes first, so that the
         # timeout's error can name a cause.
         if not cause and waited_s >= min(RECHECK_S, self._timeout_s or RECHECK_S):
-            warning = await self._waiter.request(lambda: self._cluster.last_warning(pod or job, since))
+            warning = await self._waiter.request(
+                lambda: self._cluster.last_warning(pod or job, since)
+            )
             cause = pods.without_subject(warning)
         if not cause and waited_s >= SLOW_START_S:
             node = pod["spec"].get("nodeName") if pod else None
-            cause = f"node {node} has not started its containers" if node else "Kubernetes has not placed it on a node"
+            cause = (
+                f"node {node} has not started its containers"
+                if node
+                else "Kubernetes has not placed it on a node"
+            )
         return cause

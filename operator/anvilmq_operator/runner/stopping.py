@@ -63,7 +63,9 @@ class Stopping:
     async def wait_for_predecessors(self, nodes: Lineage, *, is_first_pod: bool) -> None:
         """Find the predecessors of the job's next pod, and wait until the pods of their ended attempts have stopped."""
         unsettled = await self._waiter.request(partial(self._find_unsettled, nodes))
-        await self.wait_for(predecessors.find(self._job, nodes, unsettled, is_first_pod=is_first_pod))
+        await self.wait_for(
+            predecessors.find(self._job, nodes, unsettled, is_first_pod=is_first_pod)
+        )
 
     async def wait_for(self, earlier: tuple[Predecessor, ...]) -> None:
         """Delete the matching Jobs that outlived their attempts, and wait until their pods terminate or are lost."""
@@ -85,7 +87,9 @@ class Stopping:
 
         Returns False if the API server refuses the change.
         """
-        change = partial(self._cluster.patch_job, job_name, {}, annotations, spec={"parallelism": 0})
+        change = partial(
+            self._cluster.patch_job, job_name, {}, annotations, spec={"parallelism": 0}
+        )
         return await self._waiter.unless_refused(change)
 
     async def end(self, job_name: str, error: HandlerFailed | None) -> None:
@@ -97,9 +101,13 @@ class Stopping:
         with contextlib.suppress(TimeoutError):
             async with time_limit(self._cluster.clock) as limit:
                 limit.expire_in(self._max_wait_s())
-                is_halted = error is not None and await self.halt(job_name, attempts.verdict_record(error))
+                is_halted = error is not None and await self.halt(
+                    job_name, attempts.verdict_record(error)
+                )
                 while True:
-                    listed = await self._waiter.request(lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}"))
+                    listed = await self._waiter.request(
+                        lambda: self._cluster.pods(f"{attempt.JOB_NAME}={job_name}")
+                    )
                     # Unless the Job was halted, only a pod that is being deleted is sure to stop.
                     stopping = [pod for pod in listed if is_halted or pods.is_deleting(pod)]
                     if not self.must_wait_for(stopping):
@@ -121,7 +129,9 @@ class Stopping:
             if attempts.may_be_running(pod, timeout_s, now_ms):
                 is_bounded = _is_wait_bounded(pod, timeout_s, now_ms)
                 reason = "CleanupDeferred" if is_cleanup and is_bounded else "PodTerminating"
-                self._notes.report_blocked(reason, f"waiting for {subject} to terminate{_orphan_remedy(pod)}")
+                self._notes.report_blocked(
+                    reason, f"waiting for {subject} to terminate{_orphan_remedy(pod)}"
+                )
                 return True
             if not pod_status.is_finished(pod):
                 self._notes.warn(f"{subject} did not terminate in time, so it is considered lost")
@@ -146,7 +156,9 @@ class Stopping:
         """
         if not self._job.flow_id:
             return set()
-        unsettled = await dependencies.find_unsettled(self._app, self._cluster.shared, nodes, self._waiter.since)
+        unsettled = await dependencies.find_unsettled(
+            self._app, self._cluster.shared, nodes, self._waiter.since
+        )
         if unsettled is None:
             return None
         # A job that was deleted from the broker may have been a dependency, and can leave a pod.

@@ -53,14 +53,17 @@ class JobView:
     @property
     def pods(self) -> list[Live]:
         """The pods, oldest first."""
-        return sorted(self._objects["Pod"].values(), key=lambda pod: pod["metadata"]["creationTimestamp"])
+        return sorted(
+            self._objects["Pod"].values(), key=lambda pod: pod["metadata"]["creationTimestamp"]
+        )
 
     def start(self, created: Live | None) -> None:
         """Record the response to the Job's creation. None means that it existed, so the view has missed its past."""
         if created is None:
             self.is_doubtful = True
         else:
-            self._objects["Job"].setdefault(created["metadata"]["name"], created)  # The watch can be faster.
+            # The watch can be faster.
+            self._objects["Job"].setdefault(created["metadata"]["name"], created)
 
     def replace(self, job: Live | None, pods: Sequence[Live]) -> None:
         """Replace the state with a fresh read. The caller must clear `changed` before it starts that read."""
@@ -87,7 +90,11 @@ class JobView:
     def versions(self, kind: str) -> set[str]:
         """Return the resource version of the Job, or those of the pods that have not finished."""
         objects = self._objects[kind].values()
-        return {live["metadata"]["resourceVersion"] for live in objects if not pod_status.is_finished(live)}
+        return {
+            live["metadata"]["resourceVersion"]
+            for live in objects
+            if not pod_status.is_finished(live)
+        }
 
 
 class Watches:
@@ -130,7 +137,9 @@ class Watches:
             tasks.create_task(self._follow("Pod", selector))
             if self._cluster.pool.name == MANAGED_POOL:
                 query = {"fieldSelector": f"metadata.name={MANAGED_POOL}"}
-                tasks.create_task(self._watch(model.WORKER_POOL, query, lambda _: self.pool_changed.set()))
+                tasks.create_task(
+                    self._watch(model.WORKER_POOL, query, lambda _: self.pool_changed.set())
+                )
 
     async def _follow(self, kind: str, selector: str) -> None:
         """Watch the Jobs or pods that match a selector, and restart the watch if a periodic check finds it behind."""
@@ -138,7 +147,9 @@ class Watches:
         reconnected = asyncio.Event()
         while True:
             async with asyncio.TaskGroup() as tasks:
-                watch = tasks.create_task(self._watch(kind, {"labelSelector": selector}, on_event, reconnected.set))
+                watch = tasks.create_task(
+                    self._watch(kind, {"labelSelector": selector}, on_event, reconnected.set)
+                )
                 is_current = True
                 while is_current:
                     # Check right after a reconnection too, because a new watch does not report
@@ -154,7 +165,8 @@ class Watches:
         A pod's event also records the pod's failure, if any, and updates the index of unfinished
         pods. An ERROR event names no Job, so it reaches no view.
         """
-        event["object"].get("metadata", {}).pop("managedFields", None)  # This is large and never used.
+        # This is large and never used.
+        event["object"].get("metadata", {}).pop("managedFields", None)
         if kind == "Pod" and event["type"] != "ERROR":
             self._failures.note(event["object"])
             self._index(event["object"], is_gone=event["type"] == "DELETED")
@@ -187,7 +199,12 @@ class Watches:
         The resource versions are compared. A view that differs from the list is marked as doubtful,
         so that its attempt reads the state again. `kind` is "Job" or "Pod".
         """
-        views = ((name, view) for name, group in self._views.items() for view in group if not view.is_doubtful)
+        views = (
+            (name, view)
+            for name, group in self._views.items()
+            for view in group
+            if not view.is_doubtful
+        )
         snapshots = [(name, view, view.updates[kind], view.versions(kind)) for name, view in views]
         if not snapshots:
             return True
@@ -204,7 +221,9 @@ class Watches:
         is_current = True
         for name, view, updates, versions in snapshots:
             # A view that has changed since the snapshot cannot be compared with the list.
-            has_news = view.is_doubtful or view.updates[kind] != updates or view.versions(kind) != versions
+            has_news = (
+                view.is_doubtful or view.updates[kind] != updates or view.versions(kind) != versions
+            )
             is_still_followed = name in self._views
             if is_still_followed and not has_news and listed[name] != versions:
                 view.invalidate()
@@ -219,7 +238,11 @@ class Watches:
             listed = defaultdict[str, set[str]](set)
             try:
                 async for live in self._cluster.kube.list(
-                    kind, namespace, metadata_only=True, label_selector=selector, field_selector=fields
+                    kind,
+                    namespace,
+                    metadata_only=True,
+                    label_selector=selector,
+                    field_selector=fields,
                 ):
                     listed[_job_name(live)].add(live["metadata"]["resourceVersion"])
             except KubeError as error:
@@ -249,7 +272,11 @@ class Watches:
                     async for line in _lines(content):
                         on_event(msgspec.json.decode(line))
             except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError, ValueError) as error:
-                _log.warning("watch_failed", kind=f"{kind.lower()}s", error=str(error) or type(error).__name__)
+                _log.warning(
+                    "watch_failed",
+                    kind=f"{kind.lower()}s",
+                    error=str(error) or type(error).__name__,
+                )
             await self._cluster.clock.sleep(cluster.RETRY_S)
 
 

@@ -84,7 +84,13 @@ class StepWorkspace:
         return pod_workspace.name(self._scope_id)
 
     async def attach(
-        self, job: Live, handler: Handler, nodes: Lineage, since: float | None, *, is_replacement: bool
+        self,
+        job: Live,
+        handler: Handler,
+        nodes: Lineage,
+        since: float | None,
+        *,
+        is_replacement: bool,
     ) -> None:
         """Find or create the claim, mount it in a Job's manifest, and record its UID in the broker.
 
@@ -115,7 +121,10 @@ class StepWorkspace:
             async with _LOCKS.setdefault(scope.id, asyncio.Lock()):
                 claim = await self._provide(job, scope, path, since)
         self._mount(job, path, claim["spec"]["accessModes"])
-        job["metadata"]["labels"] |= {pod_workspace.SCOPE: self._scope_id, render.CLAIM_UID: claim["metadata"]["uid"]}
+        job["metadata"]["labels"] |= {
+            pod_workspace.SCOPE: self._scope_id,
+            render.CLAIM_UID: claim["metadata"]["uid"],
+        }
         await self._record(claim["metadata"]["uid"], [node.root.job for node in nodes])
 
     async def start_problem(self, job: Live, since: float) -> str:
@@ -140,7 +149,9 @@ class StepWorkspace:
         names: list[str] = []
         if error.is_over_quota and self._flow_id:
             with contextlib.suppress(KubeError):
-                names = sorted(owner["name"] for owner in await _jobs(self._cluster, f"{render.KEPT}=true"))
+                names = sorted(
+                    owner["name"] for owner in await _jobs(self._cluster, f"{render.KEPT}=true")
+                )
         if not names and error.is_over_quota and "count/jobs.batch" in error.message:
             command = f"kubectl delete jobs -l {attempt.REPORTED} -n {self._cluster.pool.namespace}"
             return f"; the finished Jobs that podHistory keeps count too; to remove them, run: {command}"
@@ -148,13 +159,18 @@ class StepWorkspace:
             return ""
         listed = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
         command = f"kubectl delete job {names[0]} -n {self._cluster.pool.namespace}"
-        return f"; failed or cancelled runs keep the claims {listed}; to release one, run: {command}"
+        return (
+            f"; failed or cancelled runs keep the claims {listed}; to release one, run: {command}"
+        )
 
     def _mount(self, job: Live, path: str, access_modes: Sequence[str]) -> None:
         """Add the claim to a Job's pod template. A template that cannot take it fails the job permanently."""
         try:
             pod_workspace.mount(
-                job["spec"]["template"], self._scope_id, path, is_shared=pod_workspace.SHARED in access_modes
+                job["spec"]["template"],
+                self._scope_id,
+                path,
+                is_shared=pod_workspace.SHARED in access_modes,
             )
         except model.Malformed as error:
             raise HandlerFailed(str(error), permanent=True) from None
@@ -177,7 +193,9 @@ class StepWorkspace:
         if is_private:
             record[SCOPE_KEY] = self._scope_id
             # Skip the ancestors above the nested run, which do not use its private workspace.
-            ancestors = list(itertools.dropwhile(lambda node: node.job_id != self._scope_id, ancestors))
+            ancestors = list(
+                itertools.dropwhile(lambda node: node.job_id != self._scope_id, ancestors)
+            )
         loops_and_templates = {node.job_id: record for node in ancestors if node.jobless}
         for job_id, value in {step.job_id: progress, **loops_and_templates}.items():
             text = msgspec.json.encode(value).decode()
@@ -188,7 +206,9 @@ class StepWorkspace:
         """Return the claim with this UID. Raises HandlerFailed if it was deleted or replaced."""
         claim = await self._find(_CLAIM)
         if claim is None or not _is_intact(claim, uid):
-            raise HandlerFailed(f"the run's workspace, claim {self._name}, was deleted before the pod started")
+            raise HandlerFailed(
+                f"the run's workspace, claim {self._name}, was deleted before the pod started"
+            )
         return claim
 
     async def _provide(self, job: Live, scope: Scope, path: str, since: float | None) -> Live:
@@ -266,7 +286,9 @@ class StepWorkspace:
         if first_user == outermost.node_id:
             return  # This step's own run created the claim.
         # Another step may have given the warning since the owner was read.
-        if (current := await self._find("Job")) and current["metadata"]["labels"].get(render.FIRST_USER):
+        if (current := await self._find("Job")) and current["metadata"]["labels"].get(
+            render.FIRST_USER
+        ):
             text = describe_sharing(outermost.template["metadata"]["name"])
             line = types.JobLogLine(at_ms=self._cluster.clock.wall_ms(), level="warning", line=text)
             request = AppendJobLogsRequest(job_id=self._flow_id, lines=[line], without_lease=True)
@@ -282,7 +304,11 @@ class StepWorkspace:
         """
         completed = jobs.JobFilter(flow_id=self._flow_id, states=[types.JOB_STATE_COMPLETED])
         request = jobs.ListJobsRequest(
-            filter=completed, view=types.JOB_VIEW_FULL, oldest_first=True, page_size=1_000, omit_payloads=True
+            filter=completed,
+            view=types.JOB_VIEW_FULL,
+            oldest_first=True,
+            page_size=1_000,
+            omit_payloads=True,
         )
         lost = []
         async for page in all_pages(request, lambda: self._call(jobs.ListJobsResponse, request)):
@@ -300,25 +326,32 @@ class StepWorkspace:
         nodes = await self._retry_until_available(
             lambda: lineage.fetch(self._app, self._cluster.shared.read, self._flow_id, first.job_id)
         )
-        path = ".".join(node.root.job.node_key for node in nodes[1:])  # A step's path omits the flow's root.
+        # A step's path omits the flow's root.
+        path = ".".join(node.root.job.node_key for node in nodes[1:])
         raise HandlerFailed(
             f"the run's workspace, claim {self._name}, was deleted with the files of step {path}; start a new run, "
             f"or repeat that step with: kubectl anvilmq flow retry {self._flow_id} --from {path}",
             permanent=True,
         )
 
-    async def _clear_jobs_of_earlier_claims(self, scope_jobs: Sequence[Live], uid: str, step_id: str) -> None:
+    async def _clear_jobs_of_earlier_claims(
+        self, scope_jobs: Sequence[Live], uid: str, step_id: str
+    ) -> None:
         """Delete the Jobs that used a claim other than `uid` and whose outcome has been reported.
 
         A Job whose outcome has not reached the broker may still be using its claim, so raise
         NotReady for it. An unreported Job of the calling step, `step_id`, is ignored.
         """
-        for metadata in (item for item in scope_jobs if item["labels"].get(render.CLAIM_UID) != uid):
+        for metadata in (
+            item for item in scope_jobs if item["labels"].get(render.CLAIM_UID) != uid
+        ):
             if attempt.REPORTED in metadata["labels"]:
                 # Kubernetes cannot delete the earlier claim while this Job's pod refers to it.
                 await self._cluster.delete_job(metadata, "Background")
             elif metadata["labels"].get(attempt.JOB_ID) != step_id:
-                raise NotReady(f"claim {self._name} was deleted, and Job {metadata['name']} may still be using it")
+                raise NotReady(
+                    f"claim {self._name} was deleted, and Job {metadata['name']} may still be using it"
+                )
 
     async def _create_claim(self, job: Live, scope: Scope, path: str, owner: Live | None) -> Live:
         """Create the claim, and its owner if there is none.
@@ -356,12 +389,16 @@ class StepWorkspace:
             return await self._cluster.kube.create(manifest["kind"], manifest)
         except KubeError as error:
             if error.is_invalid and not error.is_denied:
-                raise HandlerFailed(f"Kubernetes rejected the workspace: {error.message}", permanent=True) from None
+                raise HandlerFailed(
+                    f"Kubernetes rejected the workspace: {error.message}", permanent=True
+                ) from None
             cause = pods.without_subject(error.message) + await self.quota_remedy(error)
             raise NotReady(f"cannot create {manifest['kind']} {self._name}: {cause}") from None
 
     async def _call(self, response_type: type[Response], request: Message) -> Response:
-        return await self._retry_until_available(lambda: self._app.client.call(response_type, request))
+        return await self._retry_until_available(
+            lambda: self._app.client.call(response_type, request)
+        )
 
     async def _retry_until_available(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call until the API server or the broker responds, and report the wait as blocking the attempt.
@@ -387,7 +424,9 @@ def _is_intact(claim: Live, uid: str) -> bool:
 
 
 async def _jobs(cluster: Cluster, selector: str) -> list[Live]:
-    listing = cluster.kube.list("Job", cluster.pool.namespace, metadata_only=True, label_selector=selector)
+    listing = cluster.kube.list(
+        "Job", cluster.pool.namespace, metadata_only=True, label_selector=selector
+    )
     return [job["metadata"] async for job in listing]
 
 
@@ -426,7 +465,9 @@ async def _delete_if_expired(
             await cluster.delete_job(job, "Background")
 
 
-async def _has_expired(cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live) -> bool:
+async def _has_expired(
+    cluster: Cluster, cleaner: cleanup.Cleaner, scope_id: str, owner: Live
+) -> bool:
     """Return whether a workspace can be deleted, and update the labels of its claim's owner Job.
 
     A workspace expires when its run completes or is deleted, or KEEP_FAILED seconds after the run
