@@ -273,7 +273,7 @@ def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bo
         return False
     if subject.key.kind != model.JOB_SCHEDULER:
         # After the operator restarts, `subject.stuck` is None until the broker has been asked for
-        # stuck runs. Wait for that answer before reporting that a stuck run has recovered.
+        # stuck runs. Wait for that result before reporting that a stuck run has recovered.
         was_stuck = any(reason in _STUCK for reason in record.reasons)
         return subject.is_stuck_known or not was_stuck
     failed_ms = subject.scheduled_failure.at_ms if subject.scheduled_failure else 0

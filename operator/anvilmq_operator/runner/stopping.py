@@ -165,7 +165,7 @@ class Stopping:
         # Look for such jobs among the flow's unfinished pods that no attempt here is following.
         for job_id in self._watches.unfollowed_jobs(self._job.flow_id):
             # Most of these jobs still exist, and are followed by other runner replicas. Accept a
-            # cached answer of any age, so that parallel steps do not all repeat the same request.
+            # cached result of any age, so that parallel steps do not all repeat the same request.
             read = partial(self._is_removed, job_id)
             if await self._cluster.shared.read(("removed", job_id), read, since=-math.inf):
                 unsettled.add(job_id)

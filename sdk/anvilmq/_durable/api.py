@@ -291,13 +291,13 @@ class DurableCalls:
     async def patched(self, name: str) -> bool:
         """Return whether this job should use the new branch after a change to the handler's code.
 
-        The answer is saved with the job. It is False only for a job that passed this point before
+        The result is saved with the job. It is False only for a job that passed this point before
         the change. Once it is True, a worker whose code lacks this call does not run the job, and
         sets it aside as a held job. Do not call it inside a step.
 
         Args:
             name: A name for the change. Within one job, every call with this name returns the same
-                answer, even in a loop.
+                value, even in a loop.
         """
         return await drive(patches.patched(self._run, name))
 

@@ -100,7 +100,7 @@ def _finalize(policy: Policy, *, own_attempts: bool, own_timeout: bool) -> Polic
     """Raise `max_starts` to at least `max_attempts`, and record which limits the job set itself.
 
     A handler's limits replace only those that the job did not set. `_own_limits` normally infers
-    that the job set a limit if it differs from the broker's default. The policy records the answer
+    that the job set a limit if it differs from the broker's default. The policy records the result
     only where that would be wrong: True if the job explicitly set the default value, and False if
     it inherited another value. Otherwise, the field is None.
 

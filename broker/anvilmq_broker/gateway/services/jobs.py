@@ -383,7 +383,7 @@ async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: boo
     returned reference can then name a job that does not exist.
 
     With `notes_flow`, also record the job's flow for the audit log. That must happen now, because
-    the RPC may go on to delete the job.
+    the RPC may then delete the job.
     """
     created_ms, number = validate.job_id(job_id)
     ref = JobRef(number, created_ms)

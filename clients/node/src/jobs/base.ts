@@ -259,7 +259,7 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   /**
-   * Returns whether this job should use the new branch after a change to the processor's code. The answer is saved with the job.
+   * Returns whether this job should use the new branch after a change to the processor's code. The decision is saved with the job.
    *
    * It is false only for a job that passed this point before the change. Once it is true, code that lacks this call
    * holds the job instead of running it.
