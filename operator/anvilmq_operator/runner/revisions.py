@@ -86,7 +86,10 @@ async def _substitute_for_revision(
                 return current_handler
             _requeue_if_declared(job, name, template["spec"])
     cause = "the revision that this run is pinned to has been deleted"
-    raise HandlerRemoved(f"FlowTemplate {name}: {cause}; start a new run", permanent=True)
+    remedy = "start a new run"
+    if template:
+        remedy = "retry the run to use the template's current steps, or start a new run"
+    raise HandlerRemoved(f"FlowTemplate {name}: {cause}; {remedy}", permanent=True)
 
 
 def _requeue_if_declared(job: Job, template_name: str, spec: dict[str, Any]) -> None:

@@ -140,6 +140,20 @@ async def test_deleting_the_template_cancels_the_steps_of_every_revision(harness
     assert "no longer defines" in (await release.job()).finish_message
 
 
+async def test_run_whose_revision_is_gone_names_a_retry_as_the_remedy(harness):
+    """A restored backup can contain runs whose revision was deleted when they finished."""
+    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+    await release.apply("test", pod=pod("v2"))
+    stored = [item async for item in harness.ctx.kube.list(REVISION, NAMESPACE)]
+    oldest = min(stored, key=lambda item: item["revision"])
+    harness.api.drop(REVISION, oldest["metadata"]["name"])
+    with pytest.raises(revisions.HandlerRemoved, match="has been deleted; retry the run"):
+        await release.handler()
+    await release.admin.cancel_flow(CancelFlowRequest(flow_id=release.flow_id))
+    await release.admin.retry_flow(RetryFlowRequest(flow_id=release.flow_id))
+    assert (await release.handler())["pod"] == pod("v2")
+
+
 async def test_disabling_inline_handlers_revokes_a_pinned_revision(harness):
     release = await Release(harness, "NewRuns").start(pod=pod("v1"))
     await release.apply("test", pod=pod("v2"))
