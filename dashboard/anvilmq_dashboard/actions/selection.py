@@ -35,7 +35,7 @@ async def perform(context: Context) -> Response:
     # An action that has a description needs the user's confirmation first.
     if action.describe and not context.param("confirmed"):
         return context.render("selection.html", verb=verb, job_ids=job_ids)
-    refusals = []
+    error_messages = []
     warnings = []
     for job_id in job_ids:
         try:
@@ -43,13 +43,13 @@ async def perform(context: Context) -> Response:
             warning_text = await _apply(context, verb, job_id)
             warnings.append(warning_text)
         except errors.CallError as error:
-            refusals.append(error.message)
-    success_count = len(job_ids) - len(refusals)
+            error_messages.append(error.message)
+    success_count = len(job_ids) - len(error_messages)
     message = f"{past_tense} {plural(success_count, 'job')}."
     distinct_warnings = dict.fromkeys(warnings)
     message += "".join(distinct_warnings)
-    if refusals:
-        message += f" Skipped {plural(len(refusals), 'job')}: {refusals[0]}"
+    if error_messages:
+        message += f" Skipped {plural(len(error_messages), 'job')}: {error_messages[0]}"
     return context.render("done.html", message=message)
 
 

@@ -69,7 +69,7 @@ async def check(
     affected_ids = _jobs_of_partly_repeated_workspaces(job_ids_by_workspace, repeated_ids)
     if affected_ids:
         suggested_step = _last_step_that_repeats(affected_ids, root, steps)
-        raise _refusal(target_step, suggested_step, retry_from)
+        raise _lost_files_error(target_step, suggested_step, retry_from)
 
 
 def _jobs_of_partly_repeated_workspaces(
@@ -85,7 +85,7 @@ def _jobs_of_partly_repeated_workspaces(
     return affected_ids
 
 
-def _refusal(
+def _lost_files_error(
     retried_step: flow_steps.FlowStep | None,
     suggested_step: flow_steps.FlowStep | None,
     retry_from: str,

@@ -70,7 +70,7 @@ async def test_step_that_is_added_again_keeps_its_jobs(harness):
 
 
 @pytest.mark.parametrize("error_type", [errors.PermissionDenied, errors.Unimplemented])
-async def test_permanent_refusal_does_not_affect_other_resources(harness, error_type):
+async def test_permanent_error_does_not_affect_other_resources(harness, error_type):
     await remove_step_of_active_run(harness, error_type("refused"))
     harness.api.put("JobScheduler", make_scheduler(jobTemplate=JOB))
     await harness.converge("JobScheduler", "nightly")
