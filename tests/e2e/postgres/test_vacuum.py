@@ -1,10 +1,13 @@
 """Autovacuum options, and the metrics that show whether vacuum is keeping up."""
 
+import time
+
 import psycopg
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.e2e.postgres.brokers import broker_on
 from tests.support.bundles import complete, new_job
+from tests.support.waiting import wait_until
 
 
 def test_every_table_is_tuned_except_for_local_changes(store):
@@ -37,6 +40,8 @@ def test_metrics_show_a_snapshot_and_the_dead_rows_that_it_retains(store, url, t
             if sample.labels in ({}, {"table": "jobs"})
         }
 
+    # The broker uses the real clock. It would update jobs that finished in the future, and delete old ones.
+    store.clock.set_wall(int(time.time() * 1000))
     with psycopg.connect(url) as reader:
         reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         for _ in range(10):
@@ -46,9 +51,9 @@ def test_metrics_show_a_snapshot_and_the_dead_rows_that_it_retains(store, url, t
         with broker_on(url, tmp_path) as broker:
             held = vacuum_and_scrape()
             reader.rollback()
-            released = vacuum_and_scrape()
+            # VACUUM skips a page that another process has pinned, so it may need a second pass.
+            released = wait_until(vacuum_and_scrape, lambda metrics: metrics["dead_rows"] == 0)
     assert held["dead_rows"] >= 20
-    assert released["dead_rows"] == 0
     assert held["oldest_snapshot_age_transactions"] >= 30 > released["oldest_snapshot_age_transactions"]
     assert held["oldest_snapshot_age_seconds"] > released["oldest_snapshot_age_seconds"]
     assert held["table_bytes"] > 0
