@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import parse_qs
 
-from anvilmq_broker.app.probes import Response
 from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.domain.queues.names import QUEUE_NAME, QUEUE_NAME_RULE
+from anvilmq_common.probes import Response
 
 MAX_QUEUES: Final = 10
 _USAGE: Final = f"expected 1 to {MAX_QUEUES} queues and no other parameters, as in /demand?queue=mail&queue=reports\n"

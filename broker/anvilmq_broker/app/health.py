@@ -12,9 +12,9 @@ from anvilmq_broker import metrics
 from anvilmq_broker.app.child import Child
 from anvilmq_broker.app.control import Fatal
 from anvilmq_broker.app.demand import DemandEndpoint
-from anvilmq_broker.app.probes import Page, Response
 from anvilmq_broker.app.replica import Replica
 from anvilmq_broker.app.settings import Settings
+from anvilmq_common.probes import Page, Response
 
 _LIVENESS_TIMEOUT_S: Final = 15.0
 """/livez fails if a child takes longer than this to respond to a heartbeat."""

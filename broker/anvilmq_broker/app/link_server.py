@@ -16,11 +16,11 @@ from typing import Final
 import msgspec
 import structlog
 
-from anvilmq_broker.app.probes import listen
 from anvilmq_broker.app.settings import Address
 from anvilmq_broker.domain.leadership import Candidate
 from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.ipc import remote
+from anvilmq_common.probes import listen
 
 log: Final = structlog.get_logger("anvilmq.app")
 
@@ -48,7 +48,7 @@ class LinkServer:
 
     async def start(self, address: Address) -> int:
         """Start listening and return the port. Raises OSError if the address is unavailable."""
-        listener = listen(address)
+        listener = listen(address.host, address.port)
         self._server = await asyncio.start_server(self._accept, sock=listener, limit=_CHUNK_BYTES)
         return int(listener.getsockname()[1])
 

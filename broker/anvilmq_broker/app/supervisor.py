@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
+import socket
 import sys
 import time
 from collections import deque
@@ -28,12 +29,12 @@ from anvilmq_broker.app.child import Child
 from anvilmq_broker.app.control import EXIT_STARTUP_ERROR, Fatal, Start
 from anvilmq_broker.app.health import Health
 from anvilmq_broker.app.link_server import LinkServer
-from anvilmq_broker.app.probes import Probes
 from anvilmq_broker.app.replica import Replica
 from anvilmq_broker.app.runtime_dir import runtime_dir
 from anvilmq_broker.app.settings import Address, Settings
 from anvilmq_broker.ipc.reloaded_files import Contents, ReloadedFiles
 from anvilmq_broker.ipc.reporting import EXIT_RESTART
+from anvilmq_common.probes import ProbeServer
 
 RESTART_DELAYS_S: Final = (0.0, 0.2, 1.0, 5.0)
 MAX_CRASHES: Final = 5
@@ -87,13 +88,7 @@ class Supervisor:
                 held.close()
             engine_socket = stack.enter_context(runtime_dir(self._runtime_dirs)) / "engine.sock"
             link_port = await self._start_link_server(stack, engine_socket)
-            probes = Probes(self._settings.http_address, self._health.pages())
-            try:
-                http = await probes.start()
-            except OSError as error:
-                raise AddressTaken(
-                    f"ANVILMQ_HTTP_ADDRESS {self._settings.http_address}: {error.strerror}"
-                ) from error
+            http = await self._start_probe_server(stack)
             self._watch_signals()
             self._log.info(
                 "broker_starting",
@@ -111,8 +106,18 @@ class Supervisor:
             finally:
                 for child in self._children.values():
                     child.kill()
-                await probes.stop()
             return self._exit_code
+
+    async def _start_probe_server(self, stack: contextlib.AsyncExitStack) -> Address:
+        """Serve the probes and metrics until the stack closes, and return the bound address."""
+        address = self._settings.http_address
+        server = ProbeServer(self._health.pages())
+        try:
+            port = await server.start(address.host, address.port, family=socket.AF_INET)
+        except OSError as error:
+            raise AddressTaken(f"ANVILMQ_HTTP_ADDRESS {address}: {error.strerror}") from error
+        stack.callback(server.stop)
+        return Address(address.host, port)
 
     async def _start_link_server(
         self, stack: contextlib.AsyncExitStack, engine_socket: Path

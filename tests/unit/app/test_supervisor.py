@@ -10,9 +10,9 @@ import pytest
 
 from anvilmq_broker.app import settings
 from anvilmq_broker.app.addresses import AddressTaken, reserve_address
-from anvilmq_broker.app.probes import Probes, Response
 from anvilmq_broker.app.settings import Address
 from anvilmq_broker.app.supervisor import Supervisor
+from anvilmq_common.probes import ProbeServer, Response
 
 
 def test_reserved_port_is_shared_with_gateways_but_not_with_a_second_broker() -> None:
@@ -48,8 +48,8 @@ async def test_probe_server_serves_known_paths_and_rejects_other_requests() -> N
     async def page(_query_string) -> Response:
         return 503, "waiting\n"
 
-    probes = Probes(Address("127.0.0.1", 0), {"/readyz": page})
-    port = (await probes.start()).port
+    probes = ProbeServer({"/readyz": page})
+    port = await probes.start("127.0.0.1", 0)
     response = await _ask(port, b"GET /readyz?verbose HTTP/1.1\r\nhost: x\r\n\r\n")
     assert response.startswith(b"HTTP/1.1 503 ")
     assert response.endswith(b"\r\n\r\nwaiting\n")
@@ -58,18 +58,18 @@ async def test_probe_server_serves_known_paths_and_rejects_other_requests() -> N
     assert (await _ask(port, b"POST /readyz HTTP/1.1\r\n\r\n")).startswith(b"HTTP/1.1 405 ")
     assert (await _ask(port, b"\xff\xfe\r\n\r\n")).startswith(b"HTTP/1.1 400 ")
     assert (await _ask(port, b"x" * 100_000 + b"\r\n\r\n")).startswith(b"HTTP/1.1 400 ")
-    await probes.stop()
-    await probes.stop()
+    probes.stop()
+    probes.stop()
 
 
 async def test_ipv6_wildcard_address_also_accepts_ipv4() -> None:
     async def page(_query_string) -> Response:
         return 200, "ready\n"
 
-    probes = Probes(Address("::", 0), {"/readyz": page})
-    port = (await probes.start()).port
+    probes = ProbeServer({"/readyz": page})
+    port = await probes.start("::", 0)
     assert (await _ask(port, b"GET /readyz HTTP/1.1\r\n\r\n")).endswith(b"\r\n\r\nready\n")
-    await probes.stop()
+    probes.stop()
 
 
 class _SilentChild:
