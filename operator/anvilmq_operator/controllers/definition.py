@@ -151,7 +151,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     try:
         invalid, denial = await ctx.managed_pools.check(resource)
         if invalid is not None:
-            return _rejected(kind, invalid)
+            return _handle_apply_failure(kind, invalid)
         # `denial` says why an admission policy refused a dry run of a handler's pod. Only warn,
         # because the policy can change.
         if denial:
@@ -168,7 +168,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     except model.Malformed as error:
         return plan.failed(resource, Verdict(Reason.INVALID_SPEC, str(error)), now)
     except errors.AnvilError as error:
-        return _rejected(kind, kind.verdict(error))
+        return _handle_apply_failure(kind, kind.verdict(error))
     ctx.reset_resync_backoff(resource.key.namespace)
     if outcome == types_pb2.UPSERT_OUTCOME_STALE_GENERATION:
         return None  # The broker already has a newer generation.
@@ -220,16 +220,15 @@ async def _release_from_other_namespace(ctx: Context, resource: model.Resource) 
             await delete_or_release(ctx, key, name, stored.owner)
 
 
-def _rejected(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
+def _handle_apply_failure(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
     """Handle a definition that could not be stored. Return its new status, or None to leave the status unchanged."""
     ctx = kind.ctx
     resource = kind.resource
     now = ctx.clock.wall_ms()
-    needs_user_action = verdict.is_final
-    if needs_user_action:
+    if verdict.needs_user_action:
         # Remember the rejection if only an edit of this resource can fix it, so that resyncs do not
         # keep sending the same spec.
-        if plan.is_lasting(resource, verdict):
+        if plan.needs_own_edit(resource, verdict):
             ctx.registry.rejected[resource.key] = plan.rejection(resource, kind.broker)
         return plan.failed(resource, verdict, now)
     # The failure is temporary, as when the broker is down.

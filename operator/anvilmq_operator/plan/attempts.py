@@ -227,7 +227,7 @@ def recorded_verdict(job: Live) -> HandlerFailed | None:
     return HandlerFailed(verdict.reason, permanent=verdict.permanent)
 
 
-def is_failure_due(job: Live, job_pods: Sequence[Live]) -> bool:
+def should_report_failure(job: Live, job_pods: Sequence[Live]) -> bool:
     """Return whether the pod failure that is saved on the Job should be reported now.
 
     Normally, it is reported once Kubernetes has marked the Job as finished. But if a pod fails just

@@ -194,7 +194,7 @@ def uses_templates(resource: model.Resource) -> bool:
     return resource.key.kind == model.JOB_SCHEDULER and "flow" in resource.spec
 
 
-def is_lasting(resource: model.Resource, verdict: verdicts.Verdict) -> bool:
+def needs_own_edit(resource: model.Resource, verdict: verdicts.Verdict) -> bool:
     """Return whether only an edit of this definition can fix its rejection.
 
     That is not so for a name conflict, or for a definition that refers to a template. Editing the
@@ -217,7 +217,7 @@ def applied(resource: model.Resource, stored: Stored, now_ms: int) -> dict[str, 
 
 def failed(resource: model.Resource, verdict: verdicts.Verdict, now_ms: int) -> dict[str, Any]:
     """Build the status of a definition that the broker rejected or cannot run."""
-    if verdict.is_final:
+    if verdict.needs_user_action:
         desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
         return _with_readiness(resource, (*desired, view.still_suspended(resource)), now_ms)
     return waiting(resource, verdict.reason, verdict.message, now_ms)

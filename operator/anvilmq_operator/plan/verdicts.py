@@ -18,8 +18,8 @@ class Verdict(msgspec.Struct, frozen=True):
     message: str
 
     @property
-    def is_final(self) -> bool:
-        """Whether the failure persists until the user edits the resource."""
+    def needs_user_action(self) -> bool:
+        """Whether the failure persists until the user edits this resource or another one."""
         return self.reason in STALLED
 
 

@@ -382,9 +382,10 @@ class PodAttempt:
         disrupted_pods = set[str]()
         while True:
             is_start_overdue = self._start_reports.is_overdue()
-            live, job_pods = await self._observe(
-                name, view, must_read=bool(disruption) or is_start_overdue
-            )
+            # The watch can lag, so use fresh data when the pod may be replaced or timed out.
+            bypass_watch = bool(disruption) or is_start_overdue
+            live, job_pods = await self._observe(name, view, bypass_watch=bypass_watch)
+            # If the pod has failed, this also records the failure in an annotation of `live`.
             live = await self._check_job(name, live, job_pods)
             # A Job from AnvilMQ 0.2 has a podFailurePolicy, and replaces a disrupted pod itself.
             replaces_own_pods = "podFailurePolicy" in live["spec"]
@@ -399,15 +400,15 @@ class PodAttempt:
             # counts.
             intact = [pod for pod in job_pods if pod["metadata"]["name"] not in disrupted_pods]
             if any(attempts.has_succeeded(live, pod, self._clock.wall_ms()) for pod in intact):
-                return await self._succeed(live, job_pods, intact)
+                return await self._succeed(live, job_pods, candidates=intact)
+            is_job_finished = attempts.finished_condition(live) is not None
             if disruption and not attempts.recorded_failure(live):
                 # This raises _Disrupted once the pod has stopped.
                 await self._wait_for_disrupted(view, job_pods, disruption)
             elif attempts.is_complete(live):
-                return await self._succeed(live, job_pods, job_pods)
-            elif attempts.finished_condition(live) is not None or attempts.is_failure_due(
-                live, job_pods
-            ):
+                # Kubernetes has recorded the success, so it counts even if the pod is now gone.
+                return await self._succeed(live, job_pods, candidates=job_pods)
+            elif is_job_finished or attempts.should_report_failure(live, job_pods):
                 raise await self._failure(live, job_pods)
             elif self._start_reports.is_waiting(job_pods):
                 await self._start_reports.report(live, job_pods, view, is_overdue=is_start_overdue)
@@ -467,18 +468,18 @@ class PodAttempt:
         raise _Disrupted(disruption)
 
     async def _observe(
-        self, name: str, view: JobView, *, must_read: bool
+        self, name: str, view: JobView, *, bypass_watch: bool
     ) -> tuple[Live | None, Sequence[Live]]:
         """Return the Job, or None if it is gone, and its pods, oldest first.
 
         The watches can lag, so their view is trusted only while the Job is starting or running.
         If it shows that the Job's only pod has succeeded, just that pod is read to confirm it. In
-        any other case, or if `must_read` is set, the Job and its pods are read from the API server.
+        any other case, or if `bypass_watch` is set, the Job and its pods are read from the API server.
         """
         view.changed.clear()
         live = view.job
         job_pods = view.pods
-        if live is not None and not must_read and not view.is_doubtful:
+        if live is not None and not bypass_watch and not view.is_doubtful:
             if attempts.is_under_way(live, job_pods):
                 return live, job_pods
             has_one_pod = len(job_pods) == 1

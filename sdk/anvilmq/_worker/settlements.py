@@ -255,10 +255,12 @@ def replace_rejected(
     if error.reason == errors.ChildrenPending.reason:
         cause = errors.ChildrenPending()
     elif error.field == "outcome":
+        # SUSPEND is the only outcome that an older broker does not recognize.
         cause = errors.Unimplemented("suspending a job needs a newer broker. Upgrade the broker.")
-    ending = fail(rejected.lease.owner, cause, non_retryable=True)
+    attempt = rejected.lease.owner
+    ending = fail(attempt, cause, non_retryable=True)
     settlement = cast("wire.Settlement", ending.settlement)
     # Observers have already been notified of this attempt, so log the failure directly.
     with contextlib.suppress(Exception):  # A broken logging handler must not end the session.
-        logs.log_failure(rejected.lease.owner, ending, settlement.error)
+        logs.log_failure(attempt, ending, settlement.error)
     return settlement, ending.size

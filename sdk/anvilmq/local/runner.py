@@ -60,8 +60,9 @@ class Containers(Protocol):
 
 
 class Listener:
-    """Hooks that the runner calls, so that the CLI can print a run's progress and a test can collect its errors.
+    """Hooks that the runner calls during a run.
 
+    The CLI uses them to print progress. The test environment collects errors through `cannot_run`.
     The default methods do nothing. A `step` argument is the step's path, such as `load.3.parse`.
     """
 

@@ -108,7 +108,7 @@ def test_stalled_reasons_are_also_allowed_for_ready(kind: str) -> None:
 def test_broker_error_maps_to_a_reason(error: errors.AnvilError, reason: Reason) -> None:
     verdict = verdicts.from_error(error)
     assert verdict.reason is reason
-    assert verdict.is_final == (reason in STALLED)
+    assert verdict.needs_user_action == (reason in STALLED)
 
 
 def test_message_includes_the_field_path() -> None:

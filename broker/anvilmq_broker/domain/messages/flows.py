@@ -105,7 +105,7 @@ class CancelFlow(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class CancelledFlow(msgspec.Struct, frozen=True, array_like=True, tag=117):
-    """The number of jobs that were cancelled, and the number of active jobs whose workers were asked to stop."""
+    """The numbers of cancelled jobs, and of jobs that are stopping or waiting for clean-up."""
 
     cancelled: int
     signalled: int

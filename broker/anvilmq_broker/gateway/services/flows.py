@@ -322,7 +322,11 @@ async def list_flows(
 async def cancel_flow(
     context: Context, call: Call, request: pb.CancelFlowRequest
 ) -> pb.CancelFlowResponse:
-    """Cancel the unfinished nodes of a flow."""
+    """Cancel the unfinished nodes of a flow.
+
+    Clean-up steps and compensation still run, unless `force` is set. `signalled_count` counts the
+    nodes that are still stopping or waiting for clean-up.
+    """
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     flow = await find_flow(context, call, request.flow_id)
     command = CancelFlow(flow, reason, call.allowed, request.force)

@@ -46,7 +46,9 @@ def _when_any_warnings(
         uncertain_steps = set(links) if handles_failure else may_lack_result
         # Do not warn of a result that the step's input also needs, because the step could not run
         # without it anyway.
-        needed_by_input = _required(_input_references(step, pod_values.get(step.name)))
+        needed_by_input = _steps_with_required_results(
+            _input_references(step, pod_values.get(step.name))
+        )
         steps_to_warn_of = uncertain_steps - needed_by_input
         yield from _overruled_conditions(field, step.name, step.when.any, steps_to_warn_of)
 
@@ -77,7 +79,7 @@ def _overruled_conditions(
 
     `uncertain` names the steps that may have no result.
     """
-    required = [_required(_condition_references(choice)) for choice in choices]
+    required = [_steps_with_required_results(_condition_references(choice)) for choice in choices]
     # Do not warn of a result that every condition needs. Without that result no condition could be
     # met, so skipping the step is correct.
     needed_by_all = set.intersection(*required)
@@ -104,13 +106,16 @@ def _may_lack_result(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Link
 
 
 def _links(step: specs.Step, pod_values: Mapping[str, str] | None) -> bypasses.Links:
-    """Summarize how a step depends on others, through `dependsOn`, its condition and its input."""
+    """Summarize how a step depends on others, through `dependsOn`, its condition and its input.
+
+    `pod_values` holds the references in the step's pod, or is None if there are none.
+    """
     tested = _condition_references(step.when) if step.when else []
     used = [*tested, *_input_references(step, pod_values)]
     return bypasses.Links(
         name=step.name,
         dependencies=frozenset({*step.depends_on, *(reference.step for reference in used)}),
-        required=frozenset(_required(used)),
+        required=frozenset(_steps_with_required_results(used)),
         tested=frozenset(reference.step for reference in tested),
         needs_success=step.run_if in (None, "Succeeded"),
     )
@@ -141,7 +146,7 @@ def _references_in(value: Any) -> list[Reference]:
     ]
 
 
-def _required(used: list[Reference]) -> set[str]:
+def _steps_with_required_results(used: list[Reference]) -> set[str]:
     """Return the steps whose results these references need. An optional `result?` needs none."""
     return {
         reference.step
