@@ -18,7 +18,8 @@ STAMP := $(VENV)/.ready
 UV := VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/uv
 
 JOBS ?= auto
-PYTEST = $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10 --junitxml=build/junit/$@.xml
+JUNIT = --junitxml="$(CURDIR)/build/junit/$@.xml"
+PYTEST = $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal --durations=10 $(JUNIT)
 APT_INSTALL := apt-get install -o DPkg::Lock::Timeout=600 -y -qq
 CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench examples)

@@ -20,20 +20,20 @@ workflows: $(STAMP) ## Check the GitHub Actions workflows with actionlint (insta
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.actionlint
 
 e2e-lowest: $(STAMP) ## Test the wheel with the lowest supported version of each dependency
-	@UV=$(BIN)/uv tools/test-lowest.sh $(ARGS)
+	@UV=$(BIN)/uv tools/test-lowest.sh $(JUNIT) $(ARGS)
 
 e2e-extras: $(STAMP) ## Run two of the installations that `make extras` tests
 	@$(PYTEST) tests/e2e/extras -k "sdk-oldest or sqlalchemy-newest" $(ARGS)
 
 e2e-behaviour: $(STAMP) ## Run the latest release's own examples and SDK tests against this checkout (needs a full clone)
-	@PYTHONSAFEPATH= $(BIN)/python -m tests.compatibility.behaviour $(or $(RELEASE),latest) --numprocesses=$(JOBS) --maxprocesses=8 $(ARGS)
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.compatibility.behaviour $(or $(RELEASE),latest) --numprocesses=$(JOBS) --maxprocesses=8 $(JUNIT) $(ARGS)
 
 e2e-data: $(STAMP) ## Open the data and the backups of each release, and finish their work
 	@$(PYTEST) $(RELEASED_DATA_TESTS) $(ARGS)
 
 e2e-celery: $(STAMP) ## Run the same scenarios on Celery with Redis and on AnvilMQ, and a Django project
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.redis_server
-	@UV=$(BIN)/uv tools/test-celery.sh $(ARGS)
+	@UV=$(BIN)/uv tools/test-celery.sh $(JUNIT) $(ARGS)
 
 e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js client (needs Node.js 20 or newer)
 	@command -v npm >/dev/null || { echo "error: npm was not found; install Node.js 20 or newer" >&2; exit 1; }
@@ -44,13 +44,13 @@ e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js c
 
 e2e-go: $(STAMP) ## Build and test the Go example (needs Go 1.26 or newer)
 	@command -v go >/dev/null || { echo "error: go was not found; install Go 1.26 or newer" >&2; exit 1; }
-	@$(BIN)/pytest tests/e2e/go $(ARGS)
+	@$(BIN)/pytest tests/e2e/go $(JUNIT) $(ARGS)
 
 e2e-dashboard: $(STAMP) ## Test the dashboard in Chromium, and its accessibility with axe-core (needs npm)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.chromium
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.nginx
 	@cd clients/node && { test -d node_modules/axe-core || npm ci --ignore-scripts --no-audit --no-fund; }
-	@$(BIN)/pytest tests/e2e/dashboard $(ARGS)
+	@$(BIN)/pytest tests/e2e/dashboard $(JUNIT) $(ARGS)
 
 e2e-disk: $(STAMP) ## Test power cuts and I/O errors, and run a short soak (needs a C compiler)
 	@$(PYTEST) tests/e2e/disk $(ARGS)
@@ -77,17 +77,17 @@ e2e-failover: $(STAMP) ## Test replicas on PostgreSQL under faults, in a private
 
 e2e-s3: $(STAMP) ## Test backups on a real S3 server (SeaweedFS, installed with micromamba if there is none)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.seaweedfs
-	@$(BIN)/pytest tests/e2e/s3 $(ARGS)
+	@$(BIN)/pytest tests/e2e/s3 $(JUNIT) $(ARGS)
 
 e2e-monitoring: $(STAMP) ## Test the alerts and the Grafana queries on Prometheus (installed from Debian if there is none)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.prometheus
-	@$(BIN)/pytest tests/e2e/monitoring $(ARGS)
+	@$(BIN)/pytest tests/e2e/monitoring $(JUNIT) $(ARGS)
 
 e2e-campaign: ## Run three random histories of the operator and the runner on a control plane (installed with micromamba)
 	@$(MAKE) cluster-campaign ARGS="--first 9 --seeds 3 $(ARGS)"
 
 e2e-images: $(STAMP) ## Build, run and push the images (needs a container engine, as e2e-cluster does)
-	@$(BIN)/pytest tests/e2e/images $(ARGS)
+	@$(BIN)/pytest tests/e2e/images $(JUNIT) $(ARGS)
 
 e2e-local: $(STAMP) ## Test `anvilmq try` and `anvilmq dev -f` on real containers (needs a container engine, as e2e-cluster does)
 	@$(CLUSTER) with-engine $(PYTEST) tests/e2e/local $(ARGS)
