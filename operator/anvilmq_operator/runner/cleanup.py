@@ -305,7 +305,8 @@ class Cleaner:
 
     async def _stop(self, job: Live, *, is_replaced: bool = False) -> bool:
         """Delete an obsolete Job that has not finished, unless it may finish. Return whether it was deleted."""
-        name, labels = job["metadata"]["name"], job["metadata"]["labels"]
+        name = job["metadata"]["name"]
+        labels = job["metadata"]["labels"]
         if any(
             pods.phase(pod) == "Succeeded"
             for pod in await self._cluster.pods(f"{render.JOB_NAME}={name}")
@@ -320,11 +321,9 @@ class Cleaner:
 
     async def _spare(self, metadata: Mapping[str, Any]) -> bool:
         """Return whether a Job that the broker does not need may finish, because no stop was requested."""
-        name, labels, owners = (
-            metadata["name"],
-            metadata["labels"],
-            metadata.get("ownerReferences", ()),
-        )
+        name = metadata["name"]
+        labels = metadata["labels"]
+        owners = metadata.get("ownerReferences", ())
         if not owners and labels.get(POOL_LABEL) == MANAGED_POOL:
             return True  # Its owner was deleted with --cascade=orphan.
         # The identity is read after the job, so that a restore between the two reads spares the

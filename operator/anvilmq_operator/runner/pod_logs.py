@@ -49,7 +49,8 @@ class PodLog:
             len(pod["spec"]["containers"]) + len(pod["spec"].get("initContainers", ())) > 1
         )
         job.log(f"{'resuming' if is_adopted else 'running in'} pod {self.name}")
-        notes.progress.pod, notes.progress.log_positions = self.name, self._positions
+        notes.progress.pod = self.name
+        notes.progress.log_positions = self._positions
         notes.save()
 
     def update(self, pod: Live | None) -> None:
@@ -117,7 +118,8 @@ class PodLog:
         if follow:
             query["follow"] = "true"
         prefix = f"[{container}] ".encode() if self._has_prefix else b""
-        splitter, last = LineSplitter(MAX_LINE_BYTES + 40), b""
+        splitter = LineSplitter(MAX_LINE_BYTES + 40)
+        last = b""
 
         def write(lines: list[bytes]) -> None:
             nonlocal copied
@@ -126,7 +128,8 @@ class PodLog:
                 # sinceTime has a precision of one second, so the stream begins with lines that were
                 # already copied.
                 if match[1] > copied:
-                    copied, self._positions[container] = b"", match[1].decode()
+                    copied = b""
+                    self._positions[container] = match[1].decode()
                     self.writer.write([prefix + match[2]])
 
         try:

@@ -117,7 +117,9 @@ def _parse_json(data: bytes, source: str) -> Any:
 
 def _split_json(text: str) -> list[str]:
     """Split consecutive JSON objects, as `jq '.items[]'` prints them. Return [] for other text."""
-    decoder, values, position = json.JSONDecoder(), list[str](), 0
+    decoder = json.JSONDecoder()
+    values = list[str]()
+    position = 0
     try:
         while match := _OBJECT_START.match(text, position):
             _, position = decoder.raw_decode(text, match.end())

@@ -121,7 +121,8 @@ def phase(pod: Live) -> str:
 
 def describe_exit(terminated: Live) -> str:
     """Complete the sentence "The container ..." from its terminated state."""
-    reason, code = terminated.get("reason", "Error"), terminated["exitCode"]
+    reason = terminated.get("reason", "Error")
+    code = terminated["exitCode"]
     if reason == "OOMKilled":
         return "was OOMKilled; raise its memory limit"
     return (

@@ -73,11 +73,8 @@ def describe(db: Database, stored: template.Template) -> TemplateRecord:
     # Runs are counted by the revision that they are pinned to. The key "" is always present, and
     # counts unpinned runs.
     counts = dict[str, int](db.run("count_template_uses", stored.name, _MAX_COUNTED))
-    old = {
-        revision: count
-        for revision, count in counts.items()
-        if revision not in ("", stored.revision)
-    }
+    unpinned = counts.pop("")
+    old = {revision: count for revision, count in counts.items() if revision != stored.revision}
     # Count the runs that wait for a slot, and the `uncounted` runs, which the current concurrency
     # limit ignores because they started before it was set.
     limited = (
@@ -87,7 +84,7 @@ def describe(db: Database, stored: template.Template) -> TemplateRecord:
     # resource's spec. `_spec_hash` returns "" for a revision without a hash.
     old_spec_hashes = sorted(set(map(_spec_hash, old)) - {""})
     runs = TemplateRuns(
-        unpinned=counts[""],
+        unpinned=unpinned,
         outdated=sum(old.values()),
         outdated_spec_hashes=old_spec_hashes,
         uncounted=limited.uncounted,
