@@ -34,7 +34,11 @@ class TimeLimit:
 
 @contextlib.asynccontextmanager
 async def time_limit(clock: Clock) -> AsyncIterator[TimeLimit]:
-    """Like `asyncio.timeout`, raise TimeoutError if the block outlasts its limit."""
+    """Yield a TimeLimit with which the caller can set a deadline for the block.
+
+    There is no deadline until `expire_in` is called. Once that time has passed on `clock`, the
+    block is cancelled and TimeoutError is raised, as with `asyncio.timeout`.
+    """
     async with asyncio.timeout(None) as timeout:
         limit = TimeLimit(clock, timeout)
         try:

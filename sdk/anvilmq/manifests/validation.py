@@ -82,7 +82,11 @@ def from_manifest(
 
 
 def from_proto_json(document: dict[str, Any], message: M, writable: Collection[str]) -> M:
-    """Fill a message from its JSON form, ignoring the fields that only the broker sets."""
+    """Fill a message from its JSON form, reading only the top-level fields named in `writable`.
+
+    Every other known field is ignored. Raises ManifestError if a top-level field is unknown, or if
+    a writable field cannot be parsed.
+    """
     reject_unknown(document, [field.json_name for field in message.DESCRIPTOR.fields])
     try:
         return json_format.ParseDict(

@@ -26,7 +26,11 @@ class Failure(msgspec.Struct, frozen=True):
     exit_code: int | None = None
 
     def as_error(self, handler: Handler, last_line: str) -> HandlerFailed:
-        """Return the attempt's error. If the container left no message, quote its last log line."""
+        """Return the attempt's error, which quotes the container's termination message.
+
+        If there is no message and the container exited with a nonzero code, quote its last log line
+        instead. The error is permanent if the code is in the handler's `permanent_exit_codes`.
+        """
         detail = self.detail
         if not detail and self.exit_code:
             detail = last_line

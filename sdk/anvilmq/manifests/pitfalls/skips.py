@@ -13,16 +13,20 @@ from anvilmq_common.references import Reference
 def warnings(
     spec: specs.TemplateSpec, pod_values: Mapping[str, Mapping[str, str]]
 ) -> Iterator[str]:
-    """Warn of the steps that a missing result would skip unexpectedly.
+    """Warn of two cases in which a step is skipped because a result that it requires is missing.
 
-    A step is skipped if a result that it requires is missing. `pod_values` has the references in
-    each step's pod, by the step's name.
+    - An optional step fails. A step that requires its result is skipped, but a later step that
+      depends on the skipped one still runs.
+    - One condition in a step's `when.any` requires a missing result. The step is skipped even if
+      another condition is met.
+
+    `pod_values` has the references in each step's pod, by the step's name.
     """
-    links = {
+    dependencies = {
         step.name: _links(step, pod_values.get(step.name)) for step in spec.steps_by_field.values()
     }
-    yield from _bypassed_steps(spec, links)
-    yield from _when_any_warnings(spec, links, pod_values)
+    yield from _optional_failure_warnings(spec, dependencies)
+    yield from _when_any_warnings(spec, dependencies, pod_values)
 
 
 def _when_any_warnings(
@@ -53,7 +57,9 @@ def _when_any_warnings(
         yield from _overruled_conditions(field, step.name, step.when.any, steps_to_warn_of)
 
 
-def _bypassed_steps(spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]) -> Iterator[str]:
+def _optional_failure_warnings(
+    spec: specs.TemplateSpec, links: Mapping[str, bypasses.Links]
+) -> Iterator[str]:
     """Warn if an optional step's failure skips a step that reads its result, but not a later step.
 
     `links` has each step's dependencies by its name. Their `required` field names the steps whose

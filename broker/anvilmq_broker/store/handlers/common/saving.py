@@ -43,8 +43,9 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     `copied` means that the jobs were imported from another system. Their failures then halt no
     group, and add no follow-up job.
     """
-    # A successor is a job that waits for a duplicate of itself to finish. An edit or a promotion
-    # must not put it in the ready queue before then.
+    # With keep-last deduplication, a new job that cannot replace the holder of its deduplication ID
+    # waits for that holder to finish. The `successor` flag marks the waiting job. Keep it out of
+    # the ready queue even if it was edited or promoted, and clear the flag if it has ended.
     changes = [
         deduplication.keep_as_successor(change) if change.job.successor else change
         for change in changes

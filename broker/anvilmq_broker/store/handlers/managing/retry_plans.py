@@ -205,10 +205,19 @@ def build(
     allowed: list[str] | None,
     done: Sequence[Job] = (),
 ) -> Plan | Rejection:
-    """Combine resets into a plan, and add the retries of the calls that made their jobs fail.
+    """Combine resets into a retry plan, or return the first rejection.
 
-    Return the first rejection instead if `resets` contains one, or if a job cannot get back its key
-    or its slot. `done` are the steps that are marked as done instead of running.
+    The plan also retries the calls that made the chosen jobs fail. Calls whose failures were caught
+    are left out of a graph's reset, because their handlers have moved on. `done` has the steps that
+    are marked as done instead of running.
+
+    The retry is rejected if:
+
+    - `resets` contains a rejection, or a called graph cannot be retried. A called graph outside the
+      `allowed` queues is left out instead.
+    - A job cannot take back its singleton key or deduplication ID.
+    - `retry_slots.plan` rejects it, for example because a run needs one of its template's
+      concurrency slots at once and none is free.
     """
     chosen = []
     for reset in resets:
