@@ -191,23 +191,28 @@ class PodVolumes:
     async def _prepare_sub_path(
         self, directory: _Directory, parts: tuple[str, ...], container: Fields
     ) -> None:
-        """Create the missing directories of a subPath. Raises HandlerFailed if a part is a link or a parent is a file.
+        """Create the missing directories of a subPath.
 
-        Links are refused because the engine would follow them on its own machine, outside the
-        volume.
+        Raises HandlerFailed if a part is a link, a parent is a file, or a part cannot be created in
+        a directory that the user supplied. Links are refused because the engine would follow them
+        on its own machine, outside the volume.
         """
         for count in range(1, len(parts) + 1):
             relative = "/".join(parts[:count])
-            file_type = await self._create_if_missing(directory, relative)
+            try:
+                file_type = await self._create_if_missing(directory, relative)
+            except OSError as error:
+                if directory.api_path is not None:
+                    raise  # The engine manages this volume, and its failed calls are OSErrors too.
+                problem = f"{relative!r} cannot be created in {directory.source} ({error.strerror})"
+                raise _sub_path_error(container, problem) from None
             if file_type == stat.S_IFLNK:
                 problem = f"{relative!r} is a symbolic link"
             elif file_type != stat.S_IFDIR and count < len(parts):
                 problem = f"{relative!r} is not a directory"
             else:
                 continue
-            raise HandlerFailed(
-                f"container {container['name']} cannot mount its subPath, because {problem}"
-            )
+            raise _sub_path_error(container, problem)
 
     async def _create_if_missing(self, directory: _Directory, relative: str) -> int:
         """Create a directory at a path in a volume if nothing is there, and return the path's file type."""
@@ -265,7 +270,11 @@ def _sub_path(container: Fields, mount: Fields, variables: Mapping[str, str]) ->
     if path.is_absolute() or ".." in path.parts:
         problem = f"{text!r} is absolute or contains '..'"
     if problem:
-        raise HandlerFailed(
-            f"container {container['name']} cannot mount its subPath, because {problem}"
-        )
+        raise _sub_path_error(container, problem)
     return path.parts
+
+
+def _sub_path_error(container: Fields, problem: str) -> HandlerFailed:
+    return HandlerFailed(
+        f"container {container['name']} cannot mount its subPath, because {problem}"
+    )
