@@ -34,7 +34,9 @@ async def find_handler(
     which requeues the job, if the operator has yet to publish the handler, and HandlerRemoved if it
     no longer exists. Also raises KubeError or AnvilError.
     """
-    since = cluster.now()
+    # Any read of the revision that starts after this time is fresh enough to reuse. Take the time
+    # before calling the broker, so that jobs that start together can share one read.
+    lookup_started_at = cluster.now()
     # After a handler is removed, the operator may list a dummy handler, a placeholder, so that the
     # runner keeps serving the queue. A placeholder must never run.
     current = None if PLACEHOLDER in job.name else cluster.handlers.get((job.queue, job.name))
@@ -43,12 +45,14 @@ async def find_handler(
     pinned_hash = stored.pinned_spec_hashes.get(owner["name"], "")
     if pinned_hash:
         revision = await cluster.find_shared(
-            REVISION, revision_name(owner["uid"], pinned_hash), since
+            REVISION, revision_name(owner["uid"], pinned_hash), since=lookup_started_at
         )
         saved_handlers = revision["data"]["handlers"] if revision else []
         for handler in saved_handlers:
             if handler["name"] == job.name:
                 return {**handler, "owner": owner}
+        # The revision is missing or lacks this handler. The current handler can replace it only if
+        # the template still has the spec that the run is pinned to.
         return await _substitute_for_revision(cluster, job, owner, pinned_hash, current)
     if current:
         return current

@@ -51,16 +51,20 @@ _QUEUE_ACTIONS: Final = frozenset({BulkAction.DRAIN, BulkAction.CLEAN, BulkActio
 
 
 def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
-    """Process the next batch of matching jobs, or count them in a dry run."""
+    """Process the next batch of matching jobs, or count them in a dry run.
+
+    The result of a real run also lists the affected flows, for the audit log.
+    """
     if command.action in _QUEUE_ACTIONS and not _exists(tx, command.filter.queue):
         return Applied(rejections.queue_not_found(command.filter.queue), [])
     if command.dry_run:
-        # Counting is cheap, so a dry run is not capped at MAX_JOBS. With `skip_compensated` it must
-        # examine each job, so the cap applies.
+        # Counting is cheap, so a dry run is not capped at MAX_JOBS. The cap does apply with
+        # `skip_compensated`, which examines each job for steps that may have undone its work.
         limit = min(command.limit, MAX_JOBS) if command.skip_compensated else command.limit
         selection = bulk_selection.select(tx, command, limit)
         if command.action in (BulkAction.RETRY, BulkAction.REDRIVE):
-            # These actions also report the jobs that they would skip.
+            # These actions check `dry_run` themselves and change nothing. Unlike `_count`, they
+            # also report the jobs that they would skip.
             return _ACTIONS[command.action](tx, command, selection)
         return _count(command, selection)
     if command.action is BulkAction.OBLITERATE:
