@@ -210,12 +210,11 @@ def _with_template_objects(
         if document.get("kind") != "Template" or not isinstance(document.get("objects"), list):
             yield document
             continue
-        parameters = document.get("parameters") or ()
-        names = [parameter.get("name") for parameter in parameters if isinstance(parameter, dict)]
+        parameters = document.get("parameters") or []
         for item in document["objects"]:
             if not isinstance(item, dict):
                 continue
-            if is_cronjob(item) and _uses_parameters(item, names):
+            if is_cronjob(item) and _uses_parameters(item, parameters, file_name):
                 message = (
                     "a CronJob in this OpenShift Template uses parameters; "
                     "import the output of `oc process -f`"
@@ -224,9 +223,17 @@ def _with_template_objects(
             yield item
 
 
-def _uses_parameters(manifest: dict[str, Any], names: list[Any]) -> bool:
-    """Return whether a manifest contains ${NAME} or ${{NAME}} for any of these parameter names."""
+def _uses_parameters(manifest: dict[str, Any], parameters: object, file_name: str) -> bool:
+    """Return whether a manifest contains ${NAME} or ${{NAME}} for any of a Template's parameters.
+
+    Raises UsageError if the answer depends on `parameters`, and that field is not a list.
+    """
     text = str(manifest)
+    if "${" not in text:
+        return False
+    if not isinstance(parameters, list):
+        raise UsageError("", f"{file_name}: parameters: must be a list, such as [{{name: APP}}]")
+    names = [parameter.get("name") for parameter in parameters if isinstance(parameter, dict)]
     for name in names:
         string_reference = "${" + str(name) + "}"
         value_reference = "${{" + str(name) + "}}"

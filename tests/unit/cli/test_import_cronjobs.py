@@ -159,6 +159,15 @@ def test_openshift_template_is_searched_unless_it_needs_processing(shell):
     assert "oc process" in result.err
 
 
+@pytest.mark.parametrize("parameters", [5, True, "APP", {"name": "APP"}])
+def test_malformed_openshift_parameters_are_rejected_if_a_cronjob_may_use_them(shell, parameters):
+    template = {"kind": "Template", "objects": [cronjob()], "parameters": parameters}
+    assert run(shell, template).code == 0
+    result = run(shell, template | {"objects": [cronjob(pod={"serviceAccountName": "${APP}"})]})
+    assert result.code == 2
+    assert "parameters: must be a list" in result.err
+
+
 def test_broker_accepts_the_schedulers_and_queues_of_the_pool_form(shell, broker):
     result = shell.run("import cronjobs --pool cronjobs", stdin=SAMPLE)
     for command, kind in (("queue", "Queue"), ("schedule", "JobScheduler")):
