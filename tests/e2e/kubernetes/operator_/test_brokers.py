@@ -1,13 +1,16 @@
 """Reconciliation of a Broker's StatefulSet, Service, Secrets and volume."""
 
 import base64
+import subprocess
 from contextlib import contextmanager
 
 import pytest
 
+from tests.e2e.docs import snippets
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
 from tests.e2e.kubernetes.resources import ADMIN, BINDING, BROKER, CLAIM, POD, STATEFULSET, broker, reference, scheduler
 from tests.e2e.kubernetes.waiting import wait_until
+from tools.cluster import settings
 
 
 def uid(kubectl, resource):
@@ -133,6 +136,24 @@ def test_deleted_broker_is_recreated_on_its_volume_while_schedulers_remain(kubec
     owner = ("get", STATEFULSET, "-o", "jsonpath={.metadata.ownerReferences[0].uid}")
     wait_until(lambda: kubectl(*owner) == uid(kubectl, BROKER), "the new Broker owns the StatefulSet")
     assert uid(kubectl, CLAIM) == claim
+
+
+@pytest.mark.thorough
+def test_commands_in_the_guide_add_a_token_and_keep_the_others(kubectl, operator, tmp_path):
+    kubectl.apply(broker())
+    mark_broker_ready(kubectl)
+    before = kubectl.get(ADMIN)["data"]
+    entry = "- {name: importer, token: s3cret, scopes: [{scope: read}]}"
+    (block,) = snippets.read("docs/howto/secure-the-broker.md", "### Add a token on Kubernetes", "## Rotate a token")
+    script = f"""
+kubectl() {{ command kubectl --namespace={kubectl.namespace} "$@"; }}
+append_entry() {{ echo '{entry}' >> "$1"; }}
+EDITOR=append_entry
+{block.text}"""
+    subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=settings.environment(), check=True)
+
+    expected = base64.b64decode(before["tokens.yaml"]) + f"{entry}\n".encode()
+    assert kubectl.get(ADMIN)["data"] == before | {"tokens.yaml": base64.b64encode(expected).decode()}
 
 
 @pytest.mark.thorough
