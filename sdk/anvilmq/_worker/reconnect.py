@@ -21,12 +21,16 @@ class Reconnect:
         self._broken_since: float | None = None
         self._auth_failures = 0
         self._opened_once = False
+        self._logged_codes = set[int]()
 
     def opened(self, now: float) -> None:
         """Reset the backoff after a session opens."""
         if self._broken_since is not None:
             _log.info("session_back: reconnected after %.1f s", now - self._broken_since)
-        self._broken_since, self._auth_failures, self._opened_once = None, 0, True
+        self._broken_since = None
+        self._auth_failures = 0
+        self._opened_once = True
+        self._logged_codes.clear()
 
     def go_away_delay_s(self) -> float:
         """Return a random delay, so that workers asked to reconnect do not all do so at once."""
@@ -38,6 +42,9 @@ class Reconnect:
             raise error
         if self._broken_since is None:
             self._broken_since = now
+        # The cause can change during an outage, as when a restarted broker refuses the token.
+        if error.code not in self._logged_codes:
+            self._logged_codes.add(error.code)
             _log.warning("session_broken: %s", error, extra={"reason": error.reason})
         self.reconnects += 1
         if isinstance(error, errors.Unauthenticated):

@@ -156,6 +156,11 @@ export function isTransient(error: unknown): boolean {
   return error instanceof AnvilError && (error.code === status.UNAVAILABLE || TRANSIENT_REASONS.has(error.reason));
 }
 
+/** Returns whether the token is missing, is invalid or lacks a scope. */
+export function isTokenRefused(error: unknown): boolean {
+  return error instanceof AnvilError && [status.UNAUTHENTICATED, status.PERMISSION_DENIED].includes(error.code);
+}
+
 /** A rejection handler that converts NOT_FOUND to undefined. */
 export function ignoreNotFound(error: unknown): undefined {
   if (!(error instanceof AnvilError && error.code === status.NOT_FOUND)) throw error;

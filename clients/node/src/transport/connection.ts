@@ -2,7 +2,7 @@ import { setMaxListeners } from "node:events";
 import { isIP } from "node:net";
 import { Client, Metadata, type StatusObject, status } from "@grpc/grpc-js";
 import { AsyncContext, Semaphore } from "../common/async";
-import { AnvilError, closedError, isTransient, rethrowInCaller } from "../common/errors";
+import { AnvilError, closedError, isTokenRefused, isTransient, rethrowInCaller } from "../common/errors";
 import { sleep } from "../common/timers";
 import { decodeStatus, describeMethod, type Method, type Request, type Response } from "./codec";
 import { type Feature, missingFeature } from "./features";
@@ -185,6 +185,7 @@ export class Connection {
     onOutage: (error: Error) => void,
   ): Promise<void> {
     let hasOpened = false;
+    let hasReportedRefusal = false;
     let outageStartedAt = 0;
     while (!this.closed) {
       const error = await run(() => {
@@ -196,7 +197,12 @@ export class Connection {
       if (hasOpened ? isInvalid : !isTransient(error)) throw error;
       if (!outageStartedAt) {
         outageStartedAt = Date.now();
+        hasReportedRefusal = isTokenRefused(error);
         onOutage(error);
+      } else if (isTokenRefused(error) && !hasReportedRefusal) {
+        // The outage began with another error, which would hide its present cause.
+        hasReportedRefusal = true;
+        process.emitWarning(`The broker refuses to reconnect: ${error.message}`, "AnvilMQWarning");
       }
       await this.#backOff(outageStartedAt, error);
     }

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { copyFileSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { Queue } from "@anvilmq/client";
-import { closeAfter, setup, until } from "../support";
+import { closeAfter, setup, startProxy, until } from "../support";
 
 test("a wrong token is an error", async (t) => {
   const connection = { token: "wrong" };
@@ -27,6 +27,18 @@ test("an untrusted broker is rejected until the CA file is replaced", async (t) 
   assert.match((await once(worker, "disconnected"))[0].message, /self.signed certificate/);
   copyFileSync("server.crt", "ca.crt");
   await worker.waitUntilReady();
+});
+
+test("a worker warns of a token that is refused after a lost connection", async (t) => {
+  const proxy = await startProxy(t, process.env.ANVILMQ_URL?.replace("anvilmqs://localhost", "127.0.0.1"));
+  copyFileSync("token", "worker-token");
+  const connection = { url: `anvilmqs://localhost:${proxy.port}`, tokenFile: "worker-token" };
+  const worker = setup(t).work(() => {}, { connection });
+  await worker.waitUntilReady();
+  writeFileSync("worker-token", "wrong");
+  proxy.reset();
+  const [warning] = await once(process, "warning", { signal: AbortSignal.timeout(30_000) });
+  assert.match(warning.message, /^The broker refuses to reconnect: .*token/);
 });
 
 test("a producer and a worker follow a token rotation", async (t) => {

@@ -380,6 +380,18 @@ async def test_previously_valid_token_keeps_being_retried(harness: SessionHarnes
     assert harness.session.ready
 
 
+@pytest.mark.parametrize("refusal", [errors.Unauthenticated, errors.PermissionDenied])
+async def test_refusal_after_a_lost_connection_is_logged_once_per_outage(harness, caplog, refusal):
+    await harness.open()
+    for _ in range(2):
+        caplog.clear()
+        harness.transport.inject("Work", refusal("refused"), errors.Unavailable("down"), refusal("refused"))
+        harness.stream.inject(errors.Unavailable("down"))
+        await harness.advance(60)
+        warnings = [message for message in caplog.messages if message.startswith("session_broken")]
+        assert warnings == ["session_broken: down", "session_broken: refused"]
+
+
 async def test_three_missed_pings_cause_a_reconnect(harness: SessionHarness) -> None:
     await harness.open(ping_every_ms=10_000)
     harness.transport.hold()
