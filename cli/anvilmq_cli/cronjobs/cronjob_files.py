@@ -226,7 +226,7 @@ def _with_template_objects(
 def _uses_parameters(manifest: dict[str, Any], parameters: object, file_name: str) -> bool:
     """Return whether a manifest contains ${NAME} or ${{NAME}} for any of a Template's parameters.
 
-    Raises UsageError if the answer depends on `parameters`, and that field is not a list.
+    Raises UsageError if the result depends on `parameters`, and that field is not a list.
     """
     text = str(manifest)
     if "${" not in text:

@@ -380,12 +380,12 @@ async def test_previously_valid_token_keeps_being_retried(harness: SessionHarnes
     assert harness.session.ready
 
 
-@pytest.mark.parametrize("refusal", [errors.Unauthenticated, errors.PermissionDenied])
-async def test_refusal_after_a_lost_connection_is_logged_once_per_outage(harness, caplog, refusal):
+@pytest.mark.parametrize("error_type", [errors.Unauthenticated, errors.PermissionDenied])
+async def test_auth_error_after_a_lost_connection_is_logged_once_per_outage(harness, caplog, error_type):
     await harness.open()
     for _ in range(2):
         caplog.clear()
-        harness.transport.inject("Work", refusal("refused"), errors.Unavailable("down"), refusal("refused"))
+        harness.transport.inject("Work", error_type("refused"), errors.Unavailable("down"), error_type("refused"))
         harness.stream.inject(errors.Unavailable("down"))
         await harness.advance(60)
         warnings = [message for message in caplog.messages if message.startswith("session_broken")]
