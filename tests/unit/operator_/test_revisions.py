@@ -54,7 +54,7 @@ class Release:
             kube=kube,
             now=lambda: 0,
             handlers=handlers,
-            find_shared=lambda kind, name, _: kube.find(kind, NAMESPACE, name),
+            find_shared=lambda kind, name, since: kube.find(kind, NAMESPACE, name),
         )
         app = SimpleNamespace(client=SimpleNamespace(call=lambda _, request: self.admin.get_job(request)))
         owner = revisions.template_of(cluster, job.queue, job.name)
