@@ -1,6 +1,6 @@
 """Records a data directory, a PostgreSQL schema and a backup, and the responses that the broker serves from each.
 
-Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-27
+Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-29
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from tests.compatibility import pod_template, stored_app, stored_results
 from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode, frozen_clock, lease, running
 from tests.support import postgres
 
+NEW_YEAR_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 ERROR = {"type": "ValueError", "message": "card declined", "stack": "line 1\nline 2", "details_json": '{"code":7}'}
 
 
@@ -319,6 +320,51 @@ def write_done_step(client):
     client.call("Flow/RetryFlow", flow_id=load["flow_id"], done_step="load")
 
 
+def write_dated_run(client):
+    """Finish the first step of a run whose date in its own time zone differs from that in UTC."""
+    steps = [
+        {"name": "load", "job": job("dated", "load")},
+        {"name": "publish", "job": job("dated", "publish", data=encode("$(run.date)")), "depends_on": ["load"]},
+    ]
+    client.call("FlowTemplate/UpsertFlowTemplate", template={"name": "dated", "root": {"graph": {"steps": steps}}})
+    run_time_ms = RECORDED_AT_MS - 24 * HOUR_MS
+    client.call("FlowTemplate/RunFlowTemplate", template="dated", run_time_ms=run_time_ms, time_zone="Pacific/Auckland")
+    client.settle(client.claim("dated")[0])
+
+
+def write_failed_backfill(client):
+    """Create a backfill that completed its loop and then failed."""
+    steps = [
+        {"name": "pay", "job": job("billing", "pay", data=encode("$(item)")), "for_each_json": '["a", "b"]'},
+        {"name": "report", "job": job("billing", "report", data=encode("$(steps.pay.result)"))},
+    ]
+    client.call("FlowTemplate/UpsertFlowTemplate", template={"name": "billing", "root": {"graph": {"steps": steps}}})
+    method, request = scheduler("billing", {"cron": "0 0 1 1 *"}, flow={"template": "billing"})
+    client.call(method, **request)
+    client.call("Scheduler/TriggerScheduler", name="billing", tick_at_ms=NEW_YEAR_MS)
+    for receipt in ("paid a", "paid b"):
+        client.settle(client.claim("billing")[0], result=encode(receipt))
+    client.settle(client.claim("billing")[0], "FAIL", error=ERROR, non_retryable=True)
+
+
+def write_waiting_cleanup(client):
+    """Create a run whose clean-up has an hour left, and waits for the slot that another run holds."""
+    unlock = {"steps": [{"name": "unlock", "job": job("unlock", "unlock")}]}
+    client.call(
+        "FlowTemplate/UpsertFlowTemplate",
+        template={"name": "unlock", "concurrency": {"limit": 1}, "root": {"graph": unlock}},
+    )
+    client.call("FlowTemplate/RunFlowTemplate", template="unlock")
+    graph = {
+        "name": "locking",
+        "steps": [{"name": "lock", "job": job("locking", "lock")}],
+        "finally_steps": [{"name": "undo", "template": {"name": "unlock"}}],
+        "finally_timeout_ms": HOUR_MS,
+    }
+    client.call("Flow/AddFlow", root={"graph": graph})
+    client.settle(client.claim("locking")[0])
+
+
 def write_application_jobs(client):
     """Let the real SDK and Celery write their own formats."""
     with mock.patch("time.time_ns", return_value=RECORDED_AT_MS * 1_000_000):
@@ -373,6 +419,9 @@ def write(directory, **settings):
         write_scheduler_history(client)
         write_limited_runs(client)
         write_done_step(client)
+        write_dated_run(client)
+        write_failed_backfill(client)
+        write_waiting_cleanup(client)
         stored_results.write(client)
         write_application_jobs(client)
     return active

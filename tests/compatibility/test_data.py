@@ -24,14 +24,15 @@ from tests.support.waiting import wait_until
 stored = released_data.stored
 
 SUFFIX = "-postgres" if SELECTED == ["postgres"] else ""
-SINCE_SCHEMA_27 = [f"schema-27{SUFFIX}"]
+SINCE_SCHEMA_29 = [f"schema-29{SUFFIX}"]
+SINCE_SCHEMA_27 = [f"schema-27{SUFFIX}", *SINCE_SCHEMA_29]
 SINCE_SCHEMA_23 = [f"schema-23{SUFFIX}", *SINCE_SCHEMA_27]
 SINCE_SCHEMA_22 = [f"schema-22{SUFFIX}", *SINCE_SCHEMA_23]
 SINCE_SCHEMA_20 = [f"schema-20{SUFFIX}", *SINCE_SCHEMA_22]
 SINCE_SCHEMA_15 = [f"schema-15{SUFFIX}", *SINCE_SCHEMA_20]
 SINCE_SCHEMA_7 = [f"schema-7{SUFFIX}", *SINCE_SCHEMA_15]
 STORES = SINCE_SCHEMA_7 if SUFFIX else ["schema-1", *SINCE_SCHEMA_7]
-BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27)]
+BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27, 29)]
 
 
 @pytest.mark.parametrize("stored", [*STORES, *BACKUPS], indirect=True)
@@ -249,7 +250,29 @@ def test_step_that_was_marked_as_done_does_not_run(stored):
         assert [delivery["name"] for delivery in drain(client, "repaired")] == ["publish"]
 
 
-@pytest.mark.parametrize("stored", [f"schema-{version}-held{SUFFIX}" for version in (23, 27)], indirect=True)
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_29, indirect=True)
+def test_run_keeps_its_date_and_time_zone(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        assert [delivery["data"] for delivery in drain(client, "dated")] == [encode("2026-09-21")]
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_29, indirect=True)
+def test_retry_of_a_failed_backfill_keeps_its_completed_loop(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        [flow_id] = {job["flow_id"] for job in client.jobs() if job["queue"] == "billing"}
+        client.call("Flow/RetryFlow", flow_id=flow_id)
+        [report] = drain(client, "billing")
+        assert json.loads(base64.b64decode(report["data"])) == ["paid a", "paid b"]
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_29, indirect=True)
+def test_clean_up_keeps_its_time_while_it_waits_for_a_slot(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        _holder, cleanup = drain(client, "unlock")
+        assert client.call("Job/GetJob", job_id=cleanup["flow_id"])["job"]["state"] == "JOB_STATE_COMPLETED"
+
+
+@pytest.mark.parametrize("stored", [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29)], indirect=True)
 def test_restore_hold_lasts_until_the_broker_is_resumed(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         assert client.call("System/GetServerInfo")["restore_held_at_ms"] == str(RECORDED_AT_MS)

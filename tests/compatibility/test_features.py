@@ -61,7 +61,7 @@ def newer_fields(descriptor, released, visited):
             yield from newer_fields(field.message_type, released, visited)
 
 
-@pytest.mark.parametrize("release", ["88a466e", "b93a2b5", "a7a97acc", "0bd1a236", "63bc88ad", "69ed2db9"])
+@pytest.mark.parametrize("release", ["88a466e", "b93a2b5", "a7a97acc", "0bd1a236", "63bc88ad", "69ed2db9", "3b696691"])
 def test_every_newer_field_of_a_request_is_checked(release):
     released = set(released_names(release))
     # Workers check these two against the features that the broker lists when their session opens.

@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 ROOT = Path(__file__).parents[3]
 BIN = Path(sys.executable).parent
 APP = "tests.e2e.celery.tasks"
-RELEASES = {"0.3.0": "a7a97acc", "0.4.0": "0bd1a236", "0.5.0": "63bc88ad", "0.6.0": "69ed2db9"}
+RELEASES = {"0.3.0": "a7a97acc", "0.4.0": "0bd1a236", "0.5.0": "63bc88ad", "0.6.0": "69ed2db9", "0.7.0": "3b696691"}
 PACKAGES = ("broker", "common", "proto", "sdk")
 WAIT_S = 120
 
