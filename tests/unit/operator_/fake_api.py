@@ -20,8 +20,10 @@ import yaml
 from aiohttp.test_utils import RawTestServer
 from aiohttp.web import BaseRequest, Response, json_response
 
+from anvilmq_operator import conditions
+from anvilmq_operator.clock import Clock, SystemClock
+
 Object = dict[str, Any]
-CREATED = "2027-01-15T07:00:00Z"
 WRITES = ("POST", "PATCH", "PUT", "DELETE")
 PLURALS = {
     "Broker": "anvilmq.io/v1alpha1/brokers",
@@ -96,7 +98,8 @@ class Fault(NamedTuple):
 class FakeApi:
     """Stores objects, records requests and injects faults."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
+        self.clock = clock
         self.objects: dict[tuple[str, str, str], Object] = {}
         self.calls: list[Call] = []
         self.bodies: list[Any] = []
@@ -132,7 +135,8 @@ class FakeApi:
         before = self.objects.get(place)
         body.setdefault("kind", kind)
         meta.setdefault("uid", before["metadata"]["uid"] if before else f"uid-{next(self._numbers)}")
-        meta.setdefault("creationTimestamp", CREATED)
+        created = before["metadata"].get("creationTimestamp") if before else None
+        meta.setdefault("creationTimestamp", created or conditions.rfc3339(self.clock.wall_ms()))
         generation = before["metadata"].get("generation", 1) if before else 1
         changed = before is not None and before.get("spec") != body.get("spec")
         meta["generation"] = generation + 1 if changed else generation
@@ -344,9 +348,9 @@ class FakeApi:
 
 
 @asynccontextmanager
-async def serving() -> AsyncIterator[FakeApi]:
-    """Run the fake API server on a free loopback port."""
-    api = FakeApi()
+async def serving(clock: Clock | None = None) -> AsyncIterator[FakeApi]:
+    """Run the fake API server on a free loopback port. It dates objects by the real time unless it has a clock."""
+    api = FakeApi(clock or SystemClock())
     async with RawTestServer(api.respond) as server:
         api.url = str(server.make_url(""))
         try:

@@ -1,4 +1,4 @@
-"""An in-process operator with a fake API server, a real in-memory broker and a manual clock."""
+"""An in-process operator with a fake API server, a real in-memory broker and one manual clock for all three."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from anvilmq._transport import Method, Transport
 from anvilmq._transport.loopback import Loopback
 from anvilmq.admin import Admin
 from anvilmq_broker.app.inproc import Inproc
-from anvilmq_broker.clock import SystemClock
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.store.store import SqlStore
@@ -32,6 +31,7 @@ from tests.support import recycled_memory
 from tests.support.clock import FakeClock
 from tests.unit.operator_ import direct_requests
 from tests.unit.operator_.fake_api import FakeApi, Object, serving
+from tests.unit.operator_.manual_queue import ManualQueue
 
 MANAGER = "anvilmq-system/anvilmq"
 NAMESPACE = "shop"
@@ -143,10 +143,11 @@ class OperatorHarness:
     async def settle(self, within_s: float = 0.0) -> None:
         """Run the work that is due within `within_s` seconds, along with any immediate follow-up work."""
         queue = self.ctx.queue
-        loop = asyncio.get_running_loop()
+        queue.release(within_s)
         for _ in range(40):
-            due = [key for key, handle in queue._waiting.items() if handle.when() <= loop.time() + within_s]
-            for key in due:
+            # Running work can queue more, so only a round that finds neither kind ends the wait.
+            had_work = bool(queue._waiting or queue._running)
+            for key in list(queue._waiting):
                 queue._waiting.pop(key).cancel()
                 queue._due(key)
             while queue._running:
@@ -154,9 +155,8 @@ class OperatorHarness:
                 await asyncio.sleep(0)
             for kind, _, name in list(self.api.objects):
                 self._emit_event(kind, name)
-            if not due:
+            if not had_work:
                 return
-            within_s = 0.0
         raise AssertionError(f"the queue did not settle: {sorted(queue._waiting)}")
 
     async def converge(self, kind: str, name: str) -> None:
@@ -177,7 +177,7 @@ class OperatorHarness:
 
     def waiting(self) -> set[model.Key]:
         """Return the keys that are queued for later."""
-        return set(self.ctx.queue._waiting)
+        return {*self.ctx.queue._waiting, *self.ctx.queue.delays}
 
     def status(self, kind: str, name: str) -> dict[str, Any]:
         result: dict[str, Any] = self.api.get(kind, name).get("status") or {}
@@ -231,6 +231,13 @@ class OperatorHarness:
             self.reconciler.handle_event(kind, "MODIFIED", body)
 
 
+def manual_reconciler(ctx: Context) -> Reconciler:
+    """Return a reconciler whose delayed work starts only in `OperatorHarness.settle`."""
+    reconciler = Reconciler(ctx)
+    ctx.queue = ManualQueue(ctx.queue)
+    return reconciler
+
+
 @asynccontextmanager
 async def running(
     directory: Path, *, namespaces: tuple[str, ...] = (), over_http: bool = False, **defaults: Any
@@ -238,7 +245,7 @@ async def running(
     """Start an operator, a broker and a fake API server. Only with `over_http` do requests use a socket and threads."""
     (directory / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
-    async with _running_broker() as broker, serving() as api:
+    async with _running_broker(clock) as broker, serving(clock) as api:
         link = BrokerLink(Loopback(broker))
         api.put("Namespace", {"metadata": {"name": NAMESPACE}})
         settings = _settings(api.url, directory, namespaces, defaults)
@@ -250,7 +257,7 @@ async def running(
             return await observe.endpoint(kube, namespace, "broker.test:50051")
 
         ctx = Context(settings, kube, Brokers(link, load, telemetry), clock, telemetry)
-        reconciler = Reconciler(ctx)
+        reconciler = manual_reconciler(ctx)
         try:
             yield OperatorHarness(api, link, ctx, reconciler, clock)
             check_statuses(api)
@@ -262,10 +269,10 @@ async def running(
 
 
 @asynccontextmanager
-async def _running_broker() -> AsyncIterator[Inproc]:
+async def _running_broker(clock: OperatorClock) -> AsyncIterator[Inproc]:
     with recycled_memory.database() as database:
         store = SqlStore(database, rng=SystemRandomSource())
-        broker = Inproc(InprocEngine(store, SystemClock()), namespace=NAMESPACE)
+        broker = Inproc(InprocEngine(store, clock), namespace=NAMESPACE)
         await broker.start()
         try:
             yield broker

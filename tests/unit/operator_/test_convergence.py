@@ -7,10 +7,9 @@ from anvilmq.admin import Admin
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.context import Context
-from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, scheduler_service_pb2, types_pb2
 from tests.unit.operator_.builders import pod
-from tests.unit.operator_.harness import make_scheduler
+from tests.unit.operator_.harness import make_scheduler, manual_reconciler
 from tests.unit.operator_.runs import apply, resync
 
 TEMPLATE = "FlowTemplate"
@@ -71,7 +70,7 @@ async def restart(harness):
     old = harness.ctx
     await old.queue.stop()
     harness.ctx = Context(old.settings, old.kube, old.brokers, old.clock, old.telemetry)
-    harness.reconciler = Reconciler(harness.ctx)
+    harness.reconciler = manual_reconciler(harness.ctx)
     await harness.reconciler.load_brokers()
 
 

@@ -1,7 +1,6 @@
 """Notices, from a real broker's failures to a real HTTP receiver."""
 
 import asyncio
-import time
 from email.utils import formatdate
 from types import SimpleNamespace
 
@@ -103,8 +102,6 @@ class Team:
 
 @pytest.fixture
 async def team(harness, tmp_path):
-    # The broker uses the real time, and the operator compares that with its own clock.
-    harness.clock._wall_ms = int(time.time() * 1_000) - 10 * MINUTE_MS
     await harness.broker_ready()
     harness.clock.advance(10 * MINUTE_MS)
     await apply(harness, "JobScheduler", make_scheduler(schedule="@manual"))
@@ -391,7 +388,7 @@ async def test_runs_with_a_pod_that_cannot_start_are_reported_without_the_cause_
     await apply(team.harness, "FlowTemplate", make_graph(STEPS))
     await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
     direct = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
-    claim = ClaimJobsRequest(worker={"worker_id": "w"}, queues=["reports"], max_jobs=2)
+    claim = ClaimJobsRequest(worker={"worker_id": "w"}, queues=["reports"], max_jobs=2, lease_ms=10 * MINUTE_MS)
     deliveries = (await team.admin.claim_jobs(claim)).deliveries
     blocked = {"reason": "PodNotStarting", "message": "<!channel> no such image"}
     for job in deliveries:

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import time
 from pathlib import Path
 
 import pytest
@@ -27,7 +26,6 @@ RECIPE = Path(__file__).resolve().parents[3] / "examples/releases/manifests/migr
 
 @pytest.fixture
 async def admin(harness):
-    harness.clock.set_wall(round(time.time() * 1_000))  # The broker has a real clock.
     await harness.broker_ready()
     return Admin(harness.link._loopback)
 
@@ -254,7 +252,7 @@ async def test_deletion_waits_for_a_long_clean_up_through_an_outage_and_an_audit
     assert (await root(admin, flow_id)).state == types_pb2.JOB_STATE_CANCELLED
 
 
-@pytest.mark.parametrize(("event", "minutes"), [("namespace", 10), ("suspension", 10), ("outage", 70), ("nothing", 70)])
+@pytest.mark.parametrize(("event", "minutes"), [("namespace", 10), ("suspension", 10), ("outage", 70), ("nothing", 60)])
 async def test_wait_for_clean_up_always_ends(harness, admin, monkeypatch, event, minutes):
     async def during_wait(_):
         harness.link.is_down = event == "outage"

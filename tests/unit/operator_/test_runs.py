@@ -6,7 +6,6 @@ import pytest
 
 from anvilmq.admin import Admin
 from anvilmq_operator import conditions, definitions, model
-from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.plan import notice_subjects
 from anvilmq_proto.v1 import (
@@ -17,7 +16,7 @@ from anvilmq_proto.v1 import (
     scheduler_service_pb2,
 )
 from tests.unit.operator_.builders import make_run, make_template
-from tests.unit.operator_.harness import MANAGER, make_scheduler
+from tests.unit.operator_.harness import MANAGER, make_scheduler, manual_reconciler
 from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, resync, work
 
 NIGHTLY = ("JobScheduler", "nightly")
@@ -150,7 +149,7 @@ async def restart_operator_without_template(harness):
     harness.api.drop("FlowTemplate", "import")
     await harness.ctx.queue.stop()
     harness.ctx.registry = Registry()
-    harness.reconciler = Reconciler(harness.ctx)
+    harness.reconciler = manual_reconciler(harness.ctx)
     await harness.reconciler.load_brokers()
     harness.reconciler.handle_event("FlowRun", None, harness.api.get(*RUN))
 

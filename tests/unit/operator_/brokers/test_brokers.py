@@ -41,7 +41,7 @@ async def test_objects_are_applied_in_order_before_the_status(harness: OperatorH
         "PATCH Broker/default/status",
     ]
     assert harness.conditions("Broker", "default") == {
-        "Ready": "False/PodNotReady",
+        "Ready": "False/Provisioning",
         "Reachable": "Unknown/NotServing",
         "UpToDate": "True/Current",
         "Reconciling": "True/Progressing",
@@ -247,6 +247,7 @@ async def test_unready_pod_with_an_old_revision_is_deleted(harness: OperatorHarn
 
 async def test_unready_pod_with_the_current_revision_is_kept(harness: OperatorHarness) -> None:
     await harness.broker_ready()
+    harness.clock.advance(60_000)
     harness.pod_ready(ready=False)
     harness.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}})
     await harness.converge("StatefulSet", "anvilmq")
@@ -256,6 +257,7 @@ async def test_unready_pod_with_the_current_revision_is_kept(harness: OperatorHa
 
 async def test_missing_pod_message_includes_the_claim_phase(harness: OperatorHarness) -> None:
     await harness.broker_ready()
+    harness.clock.advance(60_000)
     harness.pod_ready(ready=False)
     harness.api.put("PersistentVolumeClaim", make_claim() | {"status": {"phase": "Pending"}})
     await harness.converge("StatefulSet", "anvilmq")

@@ -78,6 +78,7 @@ async def test_status_and_events_follow_the_leader_and_a_database_outage(harness
     status = await harness.broker_status()
     assert (status["store"], status["readyReplicas"], status["leader"], status["epoch"]) == ("Postgres", 3, "a", 1)
 
+    harness.clock.advance(60_000)
     connected = report["database"]
     report["database"] = {"available": False, "reason": "DatabaseUnreachable", "message": "connection refused"}
     roll_out(harness, readyReplicas=0)

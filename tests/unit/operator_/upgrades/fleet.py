@@ -6,9 +6,8 @@ from msgspec.structs import replace
 
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context, broker_key
-from anvilmq_operator.controllers.reconciler import Reconciler
 from anvilmq_operator.render.names import IMAGE
-from tests.unit.operator_.harness import OperatorHarness
+from tests.unit.operator_.harness import OperatorHarness, manual_reconciler
 
 OLD = "registry.test/broker:1"
 NEW = "registry.test/broker:2"
@@ -51,7 +50,7 @@ class Fleet:
         await before.queue.stop()
         changed = replace(before.settings, broker_image=image or before.settings.broker_image, **settings)
         harness.ctx = Context(changed, before.kube, before.brokers, before.clock, before.telemetry)
-        harness.reconciler = Reconciler(harness.ctx)
+        harness.reconciler = manual_reconciler(harness.ctx)
         await harness.reconciler.load_brokers()
         self._versions.clear()
         await self.settle()
