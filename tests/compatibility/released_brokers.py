@@ -1,11 +1,10 @@
 """Runs the brokers of earlier releases."""
 
 import os
-import subprocess
 
 import pytest
 
-from tests.compatibility.interfaces import ROOT
+from tests.support import git_history
 from tests.support.broker_process import BrokerProcess
 
 FIRST, SECOND, LAST = "88a466e", "b93a2b5", "69ed2db9"
@@ -13,9 +12,8 @@ PACKAGES = ("broker", "common", "proto", "sdk")
 
 
 def process(commit, directory):
-    """Return the broker of a release from the Git history. In a shallow clone, run `git fetch --unshallow` first."""
-    archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
-    subprocess.run(["tar", "-xC", directory], input=archive, check=True)
+    """Return the broker of a release from the Git history."""
+    git_history.extract(commit, directory, *PACKAGES)
     path = os.pathsep.join(str(directory / package) for package in PACKAGES)
     return BrokerProcess(directory, settings={"PYTHONPATH": path})
 

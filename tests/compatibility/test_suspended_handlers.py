@@ -14,7 +14,7 @@ import pytest
 
 from anvilmq import errors
 from tests.compatibility import generated_app, suspending_app
-from tests.support import handler_programs
+from tests.support import git_history, handler_programs
 from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import until
 from tests.unit.sdk.durable.oracle import compare
@@ -26,8 +26,7 @@ ORDERS = ("calling", "sleeping", "awaiting", "retrying")
 
 def check_out(release, directory):
     """Return the environment in which Python imports the release."""
-    archive = subprocess.check_output(["git", "archive", release, *PARTS], cwd=ROOT)
-    subprocess.run(["tar", "-xC", directory], input=archive, check=True)
+    git_history.extract(release, directory, *PARTS)
     return {"PYTHONPATH": os.pathsep.join([*(str(directory / part) for part in PARTS), str(ROOT)])}
 
 

@@ -15,7 +15,7 @@ from celery.backends.database.session import SessionManager
 from anvilmq import Anvil
 from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest, ListWorkersResponse
 from tests.e2e.celery import tasks
-from tests.support import redis_server
+from tests.support import git_history, redis_server
 from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import wait_until
 
@@ -45,8 +45,7 @@ def released_path(directory, version="0.3.0"):
     """Extract a release from the Git history, and return its import path."""
     if not (source := directory / f"released-{version}").exists():
         source.mkdir()
-        archive = subprocess.check_output(["git", "archive", RELEASES[version], *PACKAGES], cwd=ROOT)
-        subprocess.run(["tar", "-xC", source], input=archive, check=True)
+        git_history.extract(RELEASES[version], source, *PACKAGES)
         (metadata := source / f"sdk/anvilmq-{version}.dist-info").mkdir()
         (metadata / "METADATA").write_text(f"Name: anvilmq\nVersion: {version}\n")
     return os.pathsep.join(str(source / name) for name in PACKAGES)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import yaml
 
+from tests.support import git_history
 from tools.cluster import chart, images
 from tools.cluster.commands import progress, run
 
@@ -48,10 +49,8 @@ def default_name(image, tag=TAG):
 
 
 def extract(directory):
-    """Write the release's files to a directory. In a shallow clone, run `git fetch --unshallow` first."""
-    archive = directory / "release.tar"
-    run("git", "archive", f"--output={archive}", COMMIT)
-    run("tar", "-xf", archive, "-C", directory)
+    """Write the release's files to a directory."""
+    git_history.extract(COMMIT, directory)
 
 
 def build_images(engine):
