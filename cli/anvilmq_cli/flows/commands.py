@@ -323,7 +323,7 @@ async def list_flows(
     **flags: Unpack[PageFlags],
 ) -> None:
     """List flows, newest first."""
-    from anvilmq.tooling import flow_steps, run_parameters, run_times
+    from anvilmq.tooling import failed_steps, flow_steps, run_parameters, run_times
     from anvilmq_cli.flows import views
     from anvilmq_cli.input import times
     from anvilmq_proto.v1 import types_pb2
@@ -348,18 +348,22 @@ async def list_flows(
         request.created_before_at_ms = max(1, cli.now_ms() - times.duration_ms("--before", before))
     labels: dict[str, str] = {}
     times_by_flow: dict[str, str] = {}
+    failed_by_flow: dict[str, str] = {}
 
     async def list_page(request: ListFlowsRequest) -> ListFlowsResponse:
-        """Fetch a page. For a table, also add its flows' parameters and run times to the dicts that the view reads."""
+        """Fetch a page. For a table, also add its flows' details to the dicts that the view reads."""
         page = await admin.list_flows(request)
         if cli.printer.format.is_table:
             summaries = await run_parameters.fetch(admin, [job.job_id for job in page.roots])
             labels.update(run_parameters.labels(summaries))
             times_by_flow.update(run_times.by_flow(summaries))
+            failed_by_flow.update(await failed_steps.fetch_labels(admin, page.roots))
         return page
 
     async with cli.admin() as admin:
-        listing = cli.printer.listing(views.roots(cli.now_ms(), labels, times_by_flow))
+        listing = cli.printer.listing(
+            views.roots(cli.now_ms(), labels, times_by_flow, failed_by_flow)
+        )
         await paging.print_pages(listing, flags, list_page, request, lambda page: page.roots)
 
 

@@ -23,7 +23,11 @@ async def logs(
         bool, option("-f --follow", "Keep printing new lines until the flow finishes.")
     ] = False,
     failed: Annotated[
-        bool, option("--failed", "Only print the steps that failed, each with its error.")
+        bool,
+        option(
+            "--failed",
+            "Only print the steps that failed or that a time limit interrupted, each with its error.",
+        ),
     ] = False,
 ) -> None:
     """Print the logs of a flow's steps, including those inside loops and templates.
@@ -59,8 +63,9 @@ class LogPrinter:
 
     async def print_new_lines(self) -> None:
         """Print the log lines that are new since the last call, job by job in starting order."""
+        from anvilmq.tooling import failed_steps
         from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest
-        from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
+        from anvilmq_proto.v1.types_pb2 import FINISH_REASON_DEADLINE_EXCEEDED, JOB_STATE_FAILED
 
         # Use ListJobs, because GetFlow leaves out some items of a large loop.
         request = ListJobsRequest(
@@ -68,18 +73,19 @@ class LogPrinter:
         )
         pages = paging.pages(self._admin.list_jobs, request, lambda page: page.jobs, None)
         jobs = [job async for page in pages for job in page.jobs]
-        paths: dict[str, str] = {}
-        # Parents are listed before their children. The root has the flow's ID, and is left out of
-        # the paths.
-        for job in jobs:
-            if job.job_id != self._flow_id:
-                parent_paths = [paths[parent] for parent in job.parent_ids if paths.get(parent)]
-                paths[job.job_id] = ".".join([*parent_paths, job.node_key])
+        paths = failed_steps.paths(jobs)
         if self._only_failed:
             failures = [job for job in jobs if job.state == JOB_STATE_FAILED]
             parents = {parent for job in failures for parent in job.parent_ids}
             # Leave out a parent that never ran itself, and failed only because a child did.
-            jobs = [job for job in failures if job.attempt or job.job_id not in parents]
+            own_failures = [
+                job
+                for job in failures
+                if job.attempt
+                or job.job_id not in parents
+                or job.finish_reason == FINISH_REASON_DEADLINE_EXCEEDED
+            ]
+            jobs = own_failures + failed_steps.interrupted(jobs)
         else:
             # A job has no log until it starts. The root is kept even if it never starts, because
             # its log holds the messages about the run as a whole.
@@ -104,6 +110,7 @@ class LogPrinter:
         from anvilmq import errors
         from anvilmq_cli.calls.waiting import LogReader
         from anvilmq_cli.output import job_views
+        from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 
         cli = self._cli
         reader = self._readers.setdefault(job.job_id, LogReader(self._admin, job.job_id))
@@ -115,9 +122,9 @@ class LogPrinter:
             self.print_line(job, path, line)
         cli.terminal.flush()
         if self._only_failed:
-            cli.terminal.note(
-                f"{path} failed (job {job.job_id}): {job.finish_message or job_views.last_error(job)}"
-            )
+            outcome = "failed" if job.state == JOB_STATE_FAILED else "was interrupted"
+            error = job.finish_message or job_views.last_error(job)
+            cli.terminal.note(f"{path} {outcome} (job {job.job_id}): {error}")
         if job.finished_at_ms:
             self._finished.add((job.job_id, job.finished_at_ms))
         if lines or self._only_failed:

@@ -66,10 +66,15 @@ def summary(now_ms: int, root: types.Job) -> View[flows.FlowSummary]:
     )
 
 
-def roots(now_ms: int, parameters: Mapping[str, str], times: Mapping[str, str]) -> View[types.Job]:
+def roots(
+    now_ms: int,
+    parameters: Mapping[str, str],
+    times: Mapping[str, str],
+    failed_steps: Mapping[str, str],
+) -> View[types.Job]:
     """Return the view for `flow list`, which shows each flow's root job.
 
-    `parameters` and `times` map each flow's ID to the text of its parameters and of its run time.
+    The mappings give the text of each flow's parameters, run time and failed step, by its ID.
     """
     return View(
         columns=(
@@ -79,6 +84,7 @@ def roots(now_ms: int, parameters: Mapping[str, str], times: Mapping[str, str]) 
             Column("STATE", _root_state_text),
             Column("AGE", lambda job: time_text.age(job.created_at_ms, now_ms)),
             Column("FOR", lambda job: times.get(job.job_id, "")),
+            Column("FAILED STEP", lambda job: failed_steps.get(job.job_id, "")),
             Column("PARAMETERS", lambda job: parameters.get(job.job_id, "")),
             Column("PENDING", lambda job: str(job.pending_children or ""), wide=True),
             Column(

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values, run_parameters, run_times
+from anvilmq.tooling import failed_steps, proto_values, run_parameters, run_times
 from anvilmq_dashboard.pages import flow_templates
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
@@ -76,16 +76,15 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
 
 
 def _failed_jobs_by_relevance(flow: GetFlowResponse, *, cause_id: str) -> list[types.Job]:
-    """Return the flow's jobs that started and then failed.
+    """Return the flow's jobs that started and then failed, or that a time limit interrupted.
 
     The job `cause_id`, which made the run fail, comes first. Optional and clean-up steps come last.
     """
     nodes = list(proto_values.walk(flow.root))
-    failed = [
-        node.job
-        for node in nodes
-        if node.job.state == types.JOB_STATE_FAILED and node.job.starts > 0
-    ]
+    jobs = [node.job for node in nodes]
+    unsuccessful = failed_steps.interrupted(jobs)
+    unsuccessful += [job for job in jobs if job.state == types.JOB_STATE_FAILED]
+    failed = [job for job in unsuccessful if job.starts > 0]
     secondary_ids = {node.job.job_id for node in nodes if node.step.optional or node.step.cleanup}
     # False sorts before True.
     return sorted(failed, key=lambda job: (job.job_id != cause_id, job.job_id in secondary_ids))

@@ -52,6 +52,38 @@ def test_logs_name_each_step_inside_loops_and_templates(shell, broker, flow_id):
     assert (line["step"], line["jobId"], line["line"]) == ("load.1.parse", failed, "cannot read 2")
 
 
+def test_list_shows_the_path_of_the_failed_step(shell, broker, flow_id):
+    work(broker, "found 2", b"[1, 2]")
+    work(broker, "read 1", b"1")
+    work(broker, "cannot read 2")
+    assert " load.1.parse " in shell.run("flow list").lines[1]
+
+
+@pytest.mark.parametrize("has_stopped", [False, True])
+def test_step_that_a_time_limit_interrupted_is_named_with_its_log(shell, broker, has_stopped):
+    shell.run("flow template apply -", stdin=TEMPLATES.replace("name: import", "name: import\ntimeoutSeconds: 5"))
+    flow_id = shell.run("flow run import").out.strip()
+    work(broker, "found 2", b"[1, 2]")
+    lease = broker.claim("etl")
+    broker.log(lease, "connecting")
+    broker.advance(6)
+    if has_stopped:
+        broker.fail(lease, "stopped")
+    result = shell.run("flow logs --failed", flow_id)
+    assert result.lines == [f"load.0.parse {TIME} connecting"]
+    assert result.err.splitlines() == [
+        f"import failed (job {flow_id}): the flow exceeded its time limit while step 'load.0.parse' was running",
+        f"load.0.parse was interrupted (job {lease['job_id']}): the flow exceeded its time limit",
+    ]
+    assert " load.0.parse (time limit) " in shell.run("flow list").lines[1]
+
+
+def test_step_of_a_cancelled_run_has_not_failed(shell, broker, flow_id):
+    broker.claim("etl")
+    shell.run("flow cancel", flow_id)
+    assert shell.run("flow logs --failed", flow_id).err == f"flow {flow_id} has no failed steps\n"
+
+
 def test_a_step_that_failed_without_running_is_shown_with_its_error(shell, broker, flow_id):
     work(broker, "found none", b'"none"')
     assert "the items must be an array" in shell.run("flow logs --failed", flow_id).err

@@ -290,8 +290,8 @@ def test_cancel_and_retry_apply_to_the_whole_flow(shell, broker):
 def test_list_filters_flows_by_their_roots(shell, broker):
     flow_id = add_flow(broker)
     assert shell.run("flow list --queue mail --state active,waiting_children --state failed").lines == [
-        "ID QUEUE NAME STATE AGE FOR PARAMETERS",
-        f"{flow_id} mail send waiting_children 0ms - -",
+        "ID QUEUE NAME STATE AGE FOR FAILED STEP PARAMETERS",
+        f"{flow_id} mail send waiting_children 0ms - - -",
     ]
     for flags in ("--queue other", "--template other", "--state failed"):
         assert shell.run(f"flow list {flags}")[:2] == (0, "")

@@ -212,10 +212,10 @@ def fail(
     return Change(job, after, events.Kind.FAILED)
 
 
-def exceed_deadline(job: Job, now_ms: int) -> Change:
+def exceed_deadline(job: Job, message: str, now_ms: int) -> Change:
     """Fail a graph that has passed its deadline and has no clean-up left."""
     after = finish(
-        replace(job, finish_message=DEADLINE_EXCEEDED),
+        replace(job, finish_message=message),
         State.FAILED,
         FinishReason.DEADLINE_EXCEEDED,
         now_ms,
@@ -226,7 +226,7 @@ def exceed_deadline(job: Job, now_ms: int) -> Change:
 def finish_stopped(job: Job, now_ms: int) -> Change:
     """Finish a stopping node whose clean-up has succeeded."""
     if job.timed_out:
-        return exceed_deadline(job, now_ms)
+        return exceed_deadline(job, job.finish_message or DEADLINE_EXCEEDED, now_ms)
     return Change(
         job, finish(job, State.CANCELLED, cancel_reason(job), now_ms), events.Kind.CANCELLED
     )

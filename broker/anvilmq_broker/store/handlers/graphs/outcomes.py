@@ -60,6 +60,9 @@ def _of_flow(tx: Transaction, job: Job) -> dict[str, Any]:
     )
     jobs = _unsuccessful(tx, failed[:MAX_ERRORS])
     state, error = cleanup.outcome(owner, failed, jobs.get(failed[0].number) if failed else None)
+    if owner.timed_out:
+        # Leave out the names of the steps, so that a condition can recognize a timeout.
+        error = cleanup.DEADLINE_EXCEEDED
     errors = [
         {"step": step.name, "error": step.error(jobs.get(step.number))}
         for step in failed[:MAX_ERRORS]

@@ -18,7 +18,7 @@ from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import damage, saving, subtrees
 from anvilmq_broker.store.handlers.flows import flows
-from anvilmq_broker.store.handlers.managing import slot_timeouts
+from anvilmq_broker.store.handlers.managing import deadlines, slot_timeouts
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -98,7 +98,7 @@ def cancel_all(
         target: The number of the job that the request names, or 0. It is cancelled even if it is a
             clean-up step.
         timed_out: Whether the target is a graph that has passed its deadline, and therefore fails.
-        reasons: With `force`, the reasons that replace `reason` for some of the jobs, by number.
+        reasons: The reasons that replace `reason` for some of the jobs, by number.
 
     Returns:
         The number of cancelled jobs, the number of jobs that were asked to stop or to clean up, and
@@ -120,12 +120,13 @@ def cancel_all(
         current = changes.jobs[job.number]
         caused_by = causes[job.number] if causes else None
         missed_deadline = timed_out and job.number == target
+        own_reason = reasons.get(job.number, reason) if reasons else reason
         if job.number in waiting:
             # `stop` returns None if the node is already stopping or cleaning up. Such a node still
             # counts as asked to stop (`signalled`).
             change = cleanup.stop(
                 current,
-                reason,
+                own_reason,
                 waiting[job.number],
                 tx.now_ms,
                 caused_by,
@@ -135,12 +136,11 @@ def cancel_all(
                 signalled += 1
             tx.staged.graph_nodes.add(job.number)
         elif missed_deadline:
-            change = cleanup.exceed_deadline(current, tx.now_ms)
+            change = cleanup.exceed_deadline(current, own_reason, tx.now_ms)
         elif force:
-            own_reason = reasons.get(job.number, reason) if reasons else reason
             change = lifecycle.cancel(current, own_reason, tx.now_ms, caused_by)
         else:
-            change = lifecycle.cancel_gracefully(current, reason, tx.context, caused_by)
+            change = lifecycle.cancel_gracefully(current, own_reason, tx.context, caused_by)
         if change is None:
             continue
         changes.apply(change)
@@ -274,8 +274,14 @@ def expire_graph(tx: Transaction, ref: JobRef) -> list[Effect]:
         return _expire_cleanup(tx, job, nodes)
     if job.is_stopping:
         return _expire_stop(tx, job, nodes, step)
+    message = deadlines.describe(tx, cleanup.DEADLINE_EXCEEDED, nodes)
     _, _, effects = cancel_all(
-        tx, [job, *nodes], cleanup.DEADLINE_EXCEEDED, target=job.number, timed_out=True
+        tx,
+        [job, *nodes],
+        cleanup.DEADLINE_EXCEEDED,
+        target=job.number,
+        timed_out=True,
+        reasons={job.number: message},
     )
     return effects
 
@@ -294,9 +300,11 @@ def _expire_cleanup(tx: Transaction, job: Job, descendants: list[Job]) -> list[E
     """Fail a graph whose clean-up has run out of time, and cancel its descendants."""
     if any(node.awaits_slot for node in descendants):
         problem = cleanup.CLEANUP_TIMED_OUT_IN_LINE
+        message = problem
     else:
         problem = cleanup.CLEANUP_TIMED_OUT
-    effects = saving.save(tx, cleanup.fail(job, [job.finish_message, problem], tx.now_ms))
+        message = deadlines.describe(tx, problem, descendants)
+    effects = saving.save(tx, cleanup.fail(job, [job.finish_message, message], tx.now_ms))
     _, _, cancel_effects = cancel_all(tx, descendants, problem, force=True)
     return effects + cancel_effects
 
