@@ -14,7 +14,7 @@ import msgspec
 from anvilmq import errors
 from anvilmq._transport.channel import is_local
 from anvilmq.admin import Admin
-from anvilmq.tooling import health, job_reasons, time_text
+from anvilmq.tooling import health, job_reasons, old_approvals, time_text
 from anvilmq.tooling.connection import Settings, proxy_variable
 from anvilmq_cli import exits
 from anvilmq_cli.admin.slot_lines import SlotLines
@@ -22,6 +22,7 @@ from anvilmq_cli.calls.paging import pages
 from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_proto.v1 import system_service_pb2 as system
+from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest, Queue
 from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
@@ -172,12 +173,13 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
     for finding in _check_configuration(info):
         yield finding
     # `names` are the findings to report as skipped if the broker refuses the check. The list is
-    # empty for the template check, which prints nothing unless it finds a problem.
+    # empty for a check that prints nothing unless it finds a problem.
     for names, check in (
         (["storage"], partial(_check_storage, info.now_at_ms)),
         (["workers", "attempts"], _check_queues),
         (["schedules"], _check_schedules),
         ([], partial(_check_templates, info.now_at_ms)),
+        ([], partial(_check_approvals, info.now_at_ms)),
     ):
         try:
             async for finding in check(admin):
@@ -361,6 +363,29 @@ async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
             if template.HasField("concurrency"):
                 async for detail, remedy in slot_lines.problems(template.name):
                     yield Finding("slots", "warning", detail, remedy)
+
+
+async def _check_approvals(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
+    """Yield a warning if approvals have gone unanswered for a long time."""
+    request = ListApprovalsRequest()
+    approvals = [
+        approval
+        async for page in pages(admin.list_approvals, request, lambda page: page.approvals, None)
+        for approval in page.approvals
+    ]
+    old = old_approvals.select(approvals, now_ms)
+    if not old:
+        return
+    names = [
+        f"{approval.step} in flow {approval.flow_id} ({time_text.age(approval.started_at_ms, now_ms)})"
+        for approval in old
+    ]
+    yield Finding(
+        "approvals",
+        "warning",
+        f"unanswered for {old_approvals.MAX_WAIT_DAYS} days or more: {_list_names(names)}",
+        "Run `anvilmq flow approvals`, and approve or reject each one.",
+    )
 
 
 def _list_names(names: list[str]) -> str:

@@ -7,23 +7,27 @@ from typing import Final
 
 from starlette.responses import Response
 
+from anvilmq.tooling import old_approvals
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import health
 from anvilmq_dashboard.web.context import Context
+from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from anvilmq_proto.v1 import worker_service_pb2 as worker_api
 
 _SHOWN_QUEUES: Final = 12
 _CHECKED_SCHEDULERS: Final = 500
+_CHECKED_APPROVALS: Final = 500
 
 
 async def show(context: Context) -> Response:
-    page, workers, schedulers = await asyncio.gather(
+    page, workers, schedulers, approvals = await asyncio.gather(
         lookups.list_queues(context),
         context.admin.list_workers(worker_api.ListWorkersRequest(page_size=1_000)),
         context.admin.list_schedulers(
             scheduler_api.ListSchedulersRequest(page_size=_CHECKED_SCHEDULERS)
         ),
+        _list_approvals(context),
     )
     queues = sorted(page.queues, key=health.urgency)[:_SHOWN_QUEUES]
     troubled = [queue for queue in queues if health.queue_problems(queue) or queue.counts.failed]
@@ -43,7 +47,17 @@ async def show(context: Context) -> Response:
         failing_schedulers=[
             item for item in schedulers.schedulers if health.of_scheduler(item).tone == "danger"
         ],
+        approvals=approvals,
+        old_approvals=old_approvals.select(approvals.approvals, context.info.now_at_ms),
+        max_wait_days=old_approvals.MAX_WAIT_DAYS,
         reports=[report for report in reports if report not in old],
         old_failures=[report.queue for report in old],
         activity=await lookups.load_activity(context, page.queues),
     )
+
+
+async def _list_approvals(context: Context) -> flow_api.ListApprovalsResponse:
+    if "approvals" not in context.info.features:
+        return flow_api.ListApprovalsResponse()
+    request = flow_api.ListApprovalsRequest(page_size=_CHECKED_APPROVALS)
+    return await context.admin.list_approvals(request)

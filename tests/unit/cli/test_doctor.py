@@ -33,6 +33,18 @@ def test_only_queues_with_ready_jobs_need_a_worker(shell, broker):
     assert problems(shell) == {"workers": "ready jobs but no worker: mial", "pauses": "paused: paused"}
 
 
+def test_approval_is_a_warning_after_seven_days_until_it_is_answered(shell, broker):
+    steps = "steps: [{name: release, signal: {}}, {name: ship, dependsOn: [release], job: {queue: ci, name: ship}}]"
+    flow_id = shell.run("flow add -", stdin=steps).out.strip()
+    broker.advance(7 * 86_400 - 60)
+    assert "approvals" not in problems(shell)
+    broker.advance(60)
+    assert problems(shell)["approvals"] == f"unanswered for 7 days or more: release in flow {flow_id} (7d)"
+    assert shell.run("doctor").code == 0
+    shell.run("flow approve", flow_id, "release")
+    assert "approvals" not in problems(shell)
+
+
 def test_restores_hold_is_shown_until_the_remedy_is_applied(monkeypatch):
     restores.start_on_hold(monkeypatch)
     with Broker() as broker:

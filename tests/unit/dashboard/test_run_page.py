@@ -6,16 +6,18 @@ from html import unescape
 
 import pytest
 
+from anvilmq_broker.clock import SystemClock
 from anvilmq_dashboard.presentation import log_links
-from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
+from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest, RetryFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest, UpsertSchedulerRequest
-from anvilmq_proto.v1.types_pb2 import Job
-from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED, Job
+from anvilmq_proto.v1.worker_service_pb2 import AppendJobLogsRequest, ClaimJobsRequest
 from tests.support import graphs
 from tests.support.bundles import QUEUE
 from tests.support.dashboard_site import running_site
 from tests.support.sample_shop import spec
+from tests.support.waiting import until
 
 
 async def test_flows_are_filtered_by_running_and_by_time(site):
@@ -68,6 +70,41 @@ async def test_item_that_was_marked_as_done_stays_on_the_page_of_its_run(site, f
     text = await site.read(f"/flows/{failed_loop}")
     assert re.search(r"\[1\] q .* load marked as done by admin after: Error: no rows", text)
     assert "[0] p" not in text
+
+
+def skip_ahead(monkeypatch, duration_ms):
+    """Move the broker's clock forward."""
+    wall_ms = SystemClock.wall_ms
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + duration_ms)
+
+
+async def test_run_that_timed_out_names_its_step_and_shows_the_log(site, monkeypatch):
+    root = graphs.root(
+        graphs.step("query", job={"queue": "etl", "policy": {"lease_ms": 3_600_000}}), timeout_ms=600_000
+    )
+    flow_id = (await site.admin.add_flow(AddFlowRequest(root=root))).flow_id
+    (job,) = await site.claim("etl")
+    lines = [{"line": "connecting to the warehouse"}]
+    await site.admin.append_job_logs(AppendJobLogsRequest(job_id=job.job_id, lease_token=job.lease_token, lines=lines))
+    skip_ahead(monkeypatch, 600_000)
+
+    async def has_failed():
+        await site.add("other")  # A command wakes the engine, which then finds that its timer is due.
+        return (await site.job(flow_id)).state == JOB_STATE_FAILED
+
+    await until(has_failed)
+    for path in ("/", "/flows", f"/flows/{flow_id}"):
+        assert "exceeded its time limit while step 'query' was running" in await site.read(path)
+    assert "connecting to the warehouse" in await site.read(f"/flows/{flow_id}")
+
+
+async def test_overview_warns_of_an_approval_after_seven_days(site, monkeypatch):
+    root = graphs.root(graphs.step("release", signal=0), graphs.step("ship", "release"), name="deploy")
+    await site.admin.add_flow(AddFlowRequest(root=root))
+    assert "Needs attention" not in await site.read("/")
+    skip_ahead(monkeypatch, 7 * 86_400_000)
+    await site.add("other", delay_ms=60_000)  # A command makes the engine read the clock.
+    assert "1 approval unanswered for 7 days or more The oldest is release in deploy" in await site.read("/")
 
 
 async def test_times_of_a_run_do_not_claim_to_have_milliseconds(site, failed_loop):
