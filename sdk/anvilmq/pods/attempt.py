@@ -305,11 +305,16 @@ def _retention_labels(pool: Pool, handler: Handler) -> dict[str, str]:
     # The numbers to keep apply per handler, so the runner groups finished Jobs by HANDLER_HASH.
     labels = {
         KEEP: f"{history.succeeded}-{history.failed}",
-        HANDLER_HASH: parts.fingerprint([pool.name, handler.name]),
+        HANDLER_HASH: handler_hash(pool.name, handler.name),
     }
     if history.ttl_seconds is not None:
         labels[TTL] = str(history.ttl_seconds)
     return labels
+
+
+def handler_hash(pool_name: str, handler_name: str) -> str:
+    """Return the value of the HANDLER_HASH label on the Jobs of a handler."""
+    return parts.fingerprint([pool_name, handler_name])
 
 
 def sample_pod(pool: Pool, handler: Handler) -> dict[str, Any]:

@@ -15,10 +15,10 @@ from anvilmq.tooling import job_reasons
 from anvilmq_operator import model
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import pool
-from anvilmq_operator.runner import cleanup, managed
+from anvilmq_operator.runner import cleanup, managed, removed_history
 from anvilmq_proto.v1 import job_service_pb2
 from tests.e2e.processes.operator_ import runner_rig
-from tests.e2e.processes.operator_.runner_rig import RUNNING, TEMPLATE, WAIT
+from tests.e2e.processes.operator_.runner_rig import LONG_AGO, RUNNING, SOON, TEMPLATE, WAIT
 from tests.support.waiting import until
 
 broker, rig = runner_rig.broker, runner_rig.rig
@@ -105,6 +105,33 @@ async def test_handler_that_cannot_be_loaded_fails_alone(rig):
             with pytest.raises(JobFailed, match=f"cannot load handler {ref.name}"):
                 await (await ref.add(None, max_attempts=1)).result(timeout=WAIT)
         await run_once(rig, publish(rig, "backup"))
+
+
+async def test_old_history_of_a_removed_step_is_deleted(rig, monkeypatch):
+    monkeypatch.setattr(removed_history, "INTERVAL_S", 0.05)
+    uid = rig.api.put("FlowTemplate", {"metadata": {"name": "etl"}})["metadata"]["uid"]
+    owner = {"kind": "FlowTemplate", "name": "etl", "uid": uid}
+    changes = {
+        "current": {},
+        "recent": {"creationTimestamp": SOON},
+        "orphaned": {"ownerReferences": []},
+        "removed": {},
+    }
+    for name in changes:
+        handler = {"name": name, "queues": [rig.queue], "owner": owner, "pod": TEMPLATE, "podHistory": {}}
+        set_handler(rig, name, handler)
+    async with runner(rig):
+        for name in changes:
+            await run_once(rig, rig.app.ref(rig.queue, name))
+        await until(lambda: all(attempt.REPORTED in job["metadata"]["labels"] for job in rig.jobs()))
+        for name, metadata in changes.items():
+            (job,) = jobs_of(rig, name)
+            job["metadata"] |= {"creationTimestamp": LONG_AGO} | metadata
+        for name in ("recent", "orphaned", "removed"):
+            set_handler(rig, name)
+        await until(lambda: not jobs_of(rig, "removed"))
+        await several_sweeps(rig)
+    assert [name for name in changes if jobs_of(rig, name)] == ["current", "recent", "orphaned"]
 
 
 async def test_run_uses_the_latest_template_and_stops_when_its_job_is_deleted(rig):
