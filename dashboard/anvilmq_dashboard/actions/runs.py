@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Container
-from contextlib import suppress
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -14,11 +13,12 @@ from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
+from anvilmq_dashboard.actions import earlier_runs
+from anvilmq_dashboard.actions.earlier_runs import EarlierRun
 from anvilmq_dashboard.presentation.formats import enum_field, shorten
 from anvilmq_dashboard.web.context import Context
-from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
-from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
+from anvilmq_proto.v1.flow_service_pb2 import RunTime
 
 _TIME_INPUTS: Final = {"run_time_ms": "at", "time_zone": "time_zone"}
 """The form's input for each field of the request."""
@@ -71,39 +71,37 @@ class Field(NamedTuple):
 async def show_form(context: Context) -> Response:
     """Show the form with the template's defaults. If the URL names an earlier run, use that run's values and time."""
     fields = await _fields(context)
-    earlier: dict[str, str] = {}
+    earlier = await earlier_runs.load(context)
+    values: dict[str, str] = {}
     time_inputs: dict[str, str] = {}
     notice = ""
     time_notice = ""
-    if flow_id := context.param("flow"):
-        flow = await context.admin.get_flow(
-            flow_api.GetFlowRequest(job_id=flow_id, depth=1, include_source=True)
-        )
-        # Collect the earlier run's values: the defaults that it used (recorded since release 0.6),
-        # overridden by the parameters that it was given. `split` turns a JSON object into a
-        # dictionary of JSON texts.
-        defaults = run_parameters.split(flow.defaults_json)
-        earlier = defaults | run_parameters.split(flow.parameters_json)
+    if earlier is not None:
+        values = earlier.values
         # `notice` tells the user where the form differs from the earlier run.
-        if fields and not flow.parameters_json:
+        if fields and not earlier.flow.parameters_json:
             notice = "The parameters of that run were not recorded, so these are the defaults."
         else:
+            defaults = run_parameters.split(earlier.flow.defaults_json)
             notice = _describe_changes(
-                fields, earlier, defaults, is_recorded=bool(flow.defaults_json)
+                fields, values, defaults, is_recorded=bool(earlier.flow.defaults_json)
             )
-        time_inputs, time_notice = await _repeat_time(context, flow)
+        time_inputs, time_notice = _repeat_time(earlier)
     form = {
-        field.name: field.to_text(earlier.get(field.parameter.name, field.parameter.default_json))
+        field.name: field.to_text(values.get(field.parameter.name, field.parameter.default_json))
         for field in fields
     }
     form["run_key"] = _new_run_key()  # An idempotency key, so that submitting twice starts one run.
-    return _render(context, fields, form | time_inputs, notice=notice, time_notice=time_notice)
+    return _render(
+        context, fields, form | time_inputs, earlier, notice=notice, time_notice=time_notice
+    )
 
 
 def _render(
     context: Context,
     fields: list[Field],
     form: dict[str, str],
+    earlier: EarlierRun | None,
     *,
     problems: dict[str, str] | None = None,
     notice: str = "",
@@ -116,6 +114,7 @@ def _render(
         status=status,
         fields=fields,
         form=form,
+        derived=earlier.expressions if earlier else {},
         problems=problems or {},
         notice=notice,
         time_notice=time_notice,
@@ -123,37 +122,26 @@ def _render(
     )
 
 
-async def _repeat_time(
-    context: Context, flow: flow_api.GetFlowResponse
-) -> tuple[dict[str, str], str]:
+def _repeat_time(earlier: EarlierRun) -> tuple[dict[str, str], str]:
     """Return the form inputs that give a new run the same logical time as an earlier one, and a notice about them.
 
     That is the time that steps see as `$(run.time)` and `$(run.date)`, and not the time at which
     the run starts.
     """
-    run_time = flow.run_time
+    run_time = earlier.time
     if not run_time.at_ms:
         return {}, "This broker is too old to repeat a run's time, so the new run is for today."
     warning = ""
-    if not run_time.time_zone:
-        run_time.time_zone = await _scheduler_zone(context, flow.root.job.scheduler)
+    if not earlier.flow.run_time.time_zone:
         warning = " That run did not record its time zone, so check the one below."
     local = run_times.local_time(run_time)
     precision = "milliseconds" if local.microsecond else "seconds"
     inputs = {"at": local.isoformat(timespec=precision), "time_zone": run_time.time_zone}
-    date = run_time.date or local.date().isoformat()
+    date = earlier_runs.date_of(run_time)
     return (
         inputs,
         f"That run was for {date}, and so is the new one unless you change its time.{warning}",
     )
-
-
-async def _scheduler_zone(context: Context, name: str) -> str:
-    """Return a scheduler's time zone, or an empty string if the scheduler is gone or the user may not read it."""
-    with suppress(errors.NotFound, errors.PermissionDenied):
-        response = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
-        return response.scheduler.spec.schedule.time_zone
-    return ""
 
 
 def _run_time_ms(text: str, time_zone: str) -> int:
@@ -201,6 +189,7 @@ def _describe_changes(
 async def start(context: Context) -> Response:
     """Start a run from the submitted form and redirect to it, or show the form again with its problems."""
     fields = await _fields(context)
+    earlier = await earlier_runs.load(context)
     form = dict(await context.form())
     values, problems = _parse_parameters(fields, form)
     notice = ""
@@ -209,6 +198,12 @@ async def start(context: Context) -> Response:
         run_time_ms = _run_time_ms(form.get("at", "").strip(), time_zone)
     except run_times.InvalidOption as error:
         problems[error.option] = error.problem
+    if not problems and earlier is not None and earlier.time.at_ms:
+        new_time = RunTime(at_ms=run_time_ms or context.info.now_at_ms, time_zone=time_zone)
+        if derived := earlier.derive(values, new_time):
+            values |= derived
+            run_time_ms = new_time.at_ms  # The run must not read the clock again.
+        problems = _check_old_dates(earlier, values, new_time, form)
     if not problems:
         request = template_api.RunFlowTemplateRequest(
             template=context.param("name"),
@@ -228,7 +223,31 @@ async def start(context: Context) -> Response:
             problems = _problem_by_input(error, values)
             if not problems:
                 raise
-    return _render(context, fields, form, problems=problems, notice=notice, status=400)
+    return _render(context, fields, form, earlier, problems=problems, notice=notice, status=400)
+
+
+def _check_old_dates(
+    earlier: EarlierRun, values: dict[str, msgspec.Raw], new_time: RunTime, form: dict[str, str]
+) -> dict[str, str]:
+    """Return a message for each input that still has the earlier run's date, unless the user has seen it.
+
+    `form` records the new date that the messages were shown for, so that submitting it again starts
+    the run.
+    """
+    old_date = earlier_runs.date_of(earlier.time)
+    new_date = earlier_runs.date_of(new_time)
+    if new_date in (old_date, form.get("checked_date")):
+        return {}
+    form["checked_date"] = new_date
+    message = (
+        f"This still has the date {old_date}, but the new run is for {new_date}. "
+        "Change it, or click Start again to keep it."
+    )
+    return {
+        f"param-{name}": message
+        for name in earlier.unchanged(values)
+        if old_date in earlier.values[name] and name not in earlier.expressions
+    }
 
 
 def _parse_parameters(
