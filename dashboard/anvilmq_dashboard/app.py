@@ -11,7 +11,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from anvilmq.errors import AnvilError
-from anvilmq_dashboard.actions import backfill, bulk, edits, runs, selection, single
+from anvilmq_dashboard.actions import backfill, bulk, edits, run_retries, runs, selection, single
 from anvilmq_dashboard.api.app import create_app as create_api
 from anvilmq_dashboard.pages import (
     errors,
@@ -66,6 +66,7 @@ def create_app(
             route("/save/backfill", backfill.preview, "POST"),
             route("/edit/{subject}", edits.show_form, "POST"),
             route("/save/{subject}", edits.save, "POST"),
+            route("/retry-runs", run_retries.perform, "POST"),
             route("/selection/{verb}", selection.perform, "POST"),
             route("/bulk/{subject}/{verb}", bulk.start, "POST"),
             route("/operations/{id}", bulk.advance, "POST"),

@@ -131,9 +131,21 @@ async def _preview_retry(
     if retry_plans.FEATURE not in context.info.features:
         return ""
     try:
-        plan = await retry_plans.fetch(context.admin, request)
+        return describe_plan(await fetch_plan(context, request))
     except errors.FailedPrecondition as error:
         return f" At the moment, the retry would be refused: {error.message}."
+
+
+async def fetch_plan(
+    context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
+) -> flow_api.PlanRetryResponse:
+    """Return what a retry would do, or raise the error that it would raise."""
+    await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
+    return await retry_plans.fetch(context.admin, request)
+
+
+def describe_plan(plan: flow_api.PlanRetryResponse) -> str:
+    """Return sentences, each with a leading space, that give a plan's steps and warnings."""
     text = describe_steps(retry_plans.steps_to_run(plan))
     if plan.truncated:
         text += f" This covers only the first {len(plan.steps):,} jobs of the retry."

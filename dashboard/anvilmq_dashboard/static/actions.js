@@ -34,6 +34,7 @@ async function submit(form, button) {
   }
   const prompt = page?.querySelector("[data-dialog]");
   if (prompt) {
+    if (prompt.matches("[data-clears-selection]")) document.querySelector("#selection")?.reset();
     const dismissed = fromDialog && !(dialog.open && form.isConnected);
     if (!dismissed) showDialog(prompt);
     return;
@@ -73,6 +74,10 @@ export function handleActions() {
   // The first click of a double click may finish before the second, which would then repeat or undo the action.
   document.addEventListener("click", (event) => {
     if (event.detail > 1 && event.target.closest("[data-action] button")) event.preventDefault();
+  });
+  document.addEventListener("click", (event) => {
+    if (!event.target.matches("[data-select-all]")) return;
+    for (const box of document.querySelectorAll("input[form=selection]")) box.checked = true;
   });
   dialog.addEventListener("click", (event) => {
     if (!event.target.matches("[data-close]")) return;

@@ -2,6 +2,7 @@
 
 import { handleActions } from "./actions.js";
 import { resolve } from "./dom.js";
+import { handleGraphGestures } from "./graph.js";
 import { startLiveUpdates } from "./live.js";
 
 function handleShortcut(event) {
@@ -27,6 +28,7 @@ function omitEmptyFields({ formData, target }) {
 if (document.querySelector("#main")) {
   startLiveUpdates();
   handleActions();
+  handleGraphGestures();
   document.addEventListener("keydown", handleShortcut);
   document.addEventListener("formdata", omitEmptyFields);
 }

@@ -123,16 +123,20 @@ async def test_backfill_is_previewed_stopped_and_resumed(site, page):
     assert await states() == [types.JOB_STATE_COMPLETED] * 3
 
 
-async def test_wide_graph_fits_the_window_until_that_is_turned_off(site, page):
-    steps = [graphs.step(f"s{index}", *([f"s{index - 1}"] if index else []), job=JOB) for index in range(9)]
-    await page.set_viewport_size({"width": 1_440, "height": 900})
-    await sign_in(page, f"/flows/{await add_flow(site, *steps)}")
-    overflows = "graph => graph.scrollWidth > graph.clientWidth"
-    assert not await page.locator(".graph").evaluate(overflows)
-    await page.get_by_label("Fit to window").uncheck()
-    await site.work("etl")
-    await shows(page, "#steps", "Completed")
-    assert await page.locator(".graph").evaluate(overflows)
+async def test_selected_runs_are_previewed_and_retried(site, page):
+    await store_load(site)
+    for _ in range(2):
+        await site.run_template("load")
+        await site.work("etl", error="Error: no space")
+    await sign_in(page, "/flows")
+    await page.get_by_role("checkbox").first.check()
+    await press(page, "Select all")
+    await press(page, "Retry selected…")
+    await shows(page, "dialog", "These steps will run: copy, report.")
+    await press(page, "Retry 2 runs")
+    await shows(page, "dialog", "Retried 2 runs")
+    await expect(page.locator("#selection")).to_be_hidden()
+    assert [job.name for job in await site.claim("etl", 5)] == ["copy", "copy"]
 
 
 @pytest.mark.parametrize("shape", ["wide", "tall"])

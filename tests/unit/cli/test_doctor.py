@@ -33,7 +33,7 @@ def test_only_queues_with_ready_jobs_need_a_worker(shell, broker):
     assert problems(shell) == {"workers": "ready jobs but no worker: mial", "pauses": "paused: paused"}
 
 
-def test_approval_is_a_warning_after_seven_days_until_it_is_answered(shell, broker):
+def test_approval_is_a_warning_after_seven_days_until_it_is_approved(shell, broker):
     steps = "steps: [{name: release, signal: {}}, {name: ship, dependsOn: [release], job: {queue: ci, name: ship}}]"
     flow_id = shell.run("flow add -", stdin=steps).out.strip()
     broker.advance(7 * 86_400 - 60)

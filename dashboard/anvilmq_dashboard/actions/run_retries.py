@@ -1,0 +1,96 @@
+"""Retries the runs that the user has selected in a list, after showing the plan of each."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from starlette.exceptions import HTTPException
+from starlette.responses import Response
+
+from anvilmq import errors
+from anvilmq.tooling import retry_plans, run_parameters, run_times
+from anvilmq_dashboard.actions import retries
+from anvilmq_dashboard.web.context import Context
+from anvilmq_proto.v1 import flow_service_pb2 as flow_api
+from anvilmq_proto.v1 import job_service_pb2 as job_api
+from anvilmq_proto.v1 import types_pb2 as types
+
+_MAX_RUNS: Final = 100
+_RETRYABLE: Final = (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED)
+
+
+@dataclass
+class Run:
+    """A selected run, which is a flow or a scheduler's single job.
+
+    Attributes:
+        job: The run's root, or None if it cannot be read.
+        time: The time that a flow is for, as text.
+        text: The description of the plan, or the outcome of the retry.
+        problem: The reason why the run is not retried, or an empty string.
+    """
+
+    job_id: str
+    job: types.Job | None = None
+    time: str = ""
+    text: str = ""
+    problem: str = ""
+
+
+async def perform(context: Context) -> Response:
+    """Show what a retry of each selected run would do. Once that is confirmed, retry them, oldest first."""
+    job_ids = sorted({value for name, value in await context.form() if name == "job"})
+    if not 1 <= len(job_ids) <= _MAX_RUNS:
+        raise HTTPException(400, f"Select from 1 to {_MAX_RUNS} runs.")
+    runs = [await _load(context, job_id) for job_id in job_ids]
+    flow_ids = [run.job_id for run in runs if run.job and run.job.flow_id]
+    times = run_times.by_flow(await run_parameters.fetch(context.admin, flow_ids))
+    is_confirmed = bool(context.param("confirmed"))
+    for run in runs:
+        run.time = times.get(run.job_id, "")
+        await _apply(context, run, _retry if is_confirmed else _describe)
+    return context.render("run_retries.html", runs=runs, is_confirmed=is_confirmed)
+
+
+async def _load(context: Context, job_id: str) -> Run:
+    request = job_api.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_BASIC)
+    try:
+        job = (await context.admin.get_job(request)).job
+    except (errors.NotFound, errors.PermissionDenied) as error:
+        return Run(job_id, problem=error.message)
+    if not context.can("admin", job.queue):
+        return Run(job_id, job, problem=f"a retry needs the admin scope on queue {job.queue}")
+    if job.state not in _RETRYABLE:
+        # Someone may have retried it since the list was shown, and a completed job would run again.
+        return Run(job_id, job, problem="it is no longer failed or cancelled")
+    return Run(job_id, job)
+
+
+async def _apply(
+    context: Context, run: Run, action: Callable[[Context, types.Job], Awaitable[str]]
+) -> None:
+    """Record the action's text or its error in the run, so that one error does not hide the others."""
+    if run.job is None or run.problem:
+        return
+    try:
+        run.text = await action(context, run.job)
+    except errors.CallError as error:
+        run.problem = error.message
+
+
+async def _describe(context: Context, job: types.Job) -> str:
+    if retry_plans.FEATURE not in context.info.features:
+        return "This broker is too old to show which steps will run."
+    if job.flow_id:
+        request = flow_api.RetryFlowRequest(flow_id=job.job_id)
+        return retries.describe_plan(await retries.fetch_plan(context, request))
+    plan = await retries.fetch_plan(context, job_api.RetryJobRequest(job_id=job.job_id))
+    return f"The job will run again.{retries.warnings(plan.later_steps, plan.warnings)}"
+
+
+async def _retry(context: Context, job: types.Job) -> str:
+    if job.flow_id:
+        return await retries.retry_flow(context, job.job_id)
+    return await retries.retry_job(context, job.job_id)
