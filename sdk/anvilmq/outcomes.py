@@ -75,6 +75,10 @@ class HandlerRemoved(HandlerFailed):
     """Fail a step that can never run. If that ends its job, its flow fails even if the step is optional."""
 
 
+class CannotRunLocally(HandlerRemoved):
+    """Fail a step of a local run or a test whose setup is wrong, as with a missing image."""
+
+
 class Release(Outcome):
     """Return the job to its queue without using an attempt.
 

@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 
 from anvilmq.manifests import (
+    admission,
     convert,
     foreign_references,
     inline,
@@ -58,9 +59,11 @@ def warnings(document: Any) -> list[str]:
         return list(foreign_references.warnings(document))
     # A manifest has its fields under `spec`, and a bare spec has them at the top level.
     spec = validation.without_empty_fields(document.get("spec", document), _BareSpec)
-    prefix = "spec." if "spec" in document else ""
     mistakes = [*pod_checks.problems("FlowTemplate", spec), *pitfalls.of_template(spec)]
-    return [prefix + mistake for mistake in dict.fromkeys(mistakes)]
+    mistakes = list(dict.fromkeys(mistakes))
+    if not validation.is_manifest(document):
+        return mistakes
+    return admission.with_warnings([f"spec.{mistake}" for mistake in mistakes], document)
 
 
 def outline(document: Any) -> workspaces.Outline:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import Annotated, Literal, TypedDict
 
 from anvilmq_cli.input.options import option
 
@@ -28,6 +28,27 @@ class LocalFlags(TypedDict):
             "Use another image. If OLD has no tag, it matches every tag. Can be repeated.",
         ),
     ]
+    pull: Annotated[
+        Literal["always", "missing", "never"] | None,
+        option(
+            "--pull WHEN",
+            "When to pull images: always, missing or never. Defaults to each imagePullPolicy.",
+        ),
+    ]
+    platform: Annotated[
+        str | None,
+        option(
+            "--platform OS/ARCH",
+            "Platform of the images, such as linux/amd64. Defaults to DOCKER_DEFAULT_PLATFORM.",
+        ),
+    ]
+    ignore_field: Annotated[
+        list[str] | None,
+        option(
+            "--ignore-field NAME",
+            "Run pods without a field that local runs do not support. Can be repeated.",
+        ),
+    ]
     volume: Annotated[
         list[str] | None,
         option(
@@ -36,7 +57,10 @@ class LocalFlags(TypedDict):
         ),
     ]
     network: Annotated[
-        str | None, option("--network NAME", "Attach the containers to this network of the engine.")
+        str | None,
+        option(
+            "--network NAME", "Attach the containers to this network of the engine, or to none."
+        ),
     ]
     engine: Annotated[
         str | None,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib.util
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -78,6 +79,8 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
             documents.warn_of_booleans(
                 yaml_loader.lines_with_booleans(data), files.display_name(name), terminal
             )
+    if bundle.rejections:
+        raise ManifestError("\nerror: ".join(bundle.rejections))
     if bundle.skipped:
         kinds = ", ".join(f"{count} {kind}" for kind, count in bundle.skipped.items())
         terminal.note(f"skipped the resources that a local run does not use: {kinds}")
@@ -109,8 +112,9 @@ def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
     # Secrets and volumes on this machine.
     for defined in used_handlers.values():
         preflight.check_renders(defined)
-    for defined in unstubbed_handlers.values():
-        preflight.check_runs(defined, bundle, volumes)
+    _check_platform(flags["platform"])
+    ignored = _ignored_fields(flags, used_handlers.values())
+    preflight.check_runs(unstubbed_handlers.values(), bundle, volumes, ignored)
     plan = Plan(
         bundle=bundle,
         steps=runnable,
@@ -149,7 +153,7 @@ def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal
             # `resource.error` only builds an error, whose text has the resource's file and name.
             located_warning = resource.error(f"spec.{warning}")
             terminal.error(f"warning: {located_warning}")
-    ignored = preflight.ignored_fields(plan.real)  # `real` omits the handlers that are stubbed.
+    ignored = preflight.unapplied_fields(plan.real)  # `real` omits the stubbed handlers.
     if ignored:
         terminal.note(f"ignoring the fields that only a cluster applies: {', '.join(ignored)}")
     if {"serviceAccountName", "serviceAccount"} & set(ignored):
@@ -205,6 +209,26 @@ def _volumes(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str,
             )
         volumes[name] = path.resolve()
     return volumes
+
+
+def _check_platform(platform: str | None) -> None:
+    if platform is not None and not re.fullmatch(r"linux(/[a-z0-9]+){1,2}", platform):
+        raise exits.UsageError(
+            "--platform", f"{platform!r} is not a Linux platform; write linux/amd64 or linux/arm64"
+        )
+
+
+def _ignored_fields(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> list[str]:
+    """Return each --ignore-field. Raises UsageError unless it names a pod's unsupported field."""
+    known = preflight.unapplied_fields(handlers)
+    names = flags["ignore_field"] or []
+    for name in names:
+        if name not in known:
+            choices = f"use one of {', '.join(known)}" if known else "remove the option"
+            raise exits.UsageError(
+                "--ignore-field", f"no pod has an unsupported field named {name!r}; {choices}"
+            )
+    return names
 
 
 def _claim_and_host_path_names(handlers: Iterable[DefinedHandler]) -> list[str]:

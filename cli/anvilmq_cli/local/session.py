@@ -37,7 +37,14 @@ async def open_node(
         return
     from anvilmq.local.engine import connection, pods
 
-    options = pods.Options(plan.images, plan.volumes, plan.flags["network"])
+    options = pods.Options(
+        plan.images,
+        plan.volumes,
+        plan.flags["network"],
+        pull=plan.flags["pull"],
+        platform=plan.flags["platform"],
+        ignored_fields=plan.flags["ignore_field"] or (),
+    )
     try:
         async with connection.connect(plan.flags["engine"]) as engine:
             cli.terminal.note(f"using {engine.name} at {engine.address}")

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from anvilmq.manifests import convert, pitfalls, pod_checks, validation
+from anvilmq.manifests import admission, convert, pitfalls, pod_checks, validation
 from anvilmq.manifests.specs import ManifestError, SchedulerSpec
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
@@ -38,7 +38,9 @@ def warnings(document: Any) -> list[str]:
         return []  # The checks below understand only the manifest's field names.
     spec = validation.without_empty_fields(document.get("spec", document), _BareSpec)
     mistakes = [*pod_checks.problems("JobScheduler", spec), *pitfalls.of_scheduler(spec)]
-    return [f"spec.{mistake}" if is_manifest else mistake for mistake in mistakes]
+    if not is_manifest:
+        return mistakes
+    return admission.with_warnings([f"spec.{mistake}" for mistake in mistakes], document)
 
 
 def _build(name: str, spec: SchedulerSpec) -> Scheduler:

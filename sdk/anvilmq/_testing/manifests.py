@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import warnings
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -14,13 +15,20 @@ from anvilmq.app import Anvil
 from anvilmq.local import applying, bundle, preflight, routing, steps
 from anvilmq.local.runner import Listener, Runner
 from anvilmq.local.stubs import Stub, Stubs
-from anvilmq.manifests.resources import JOB_SCHEDULER
+from anvilmq.manifests import admission
+from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER
+from anvilmq.manifests.specs import ManifestError
 from anvilmq.worker import Worker
 
 _CONCURRENCY: Final = 10_000
 """A limit would make the stubs that take simulated time wait for each other."""
 
 Paths = Iterable[str | os.PathLike[str]] | str | os.PathLike[str]
+
+
+def _warn(problem: str) -> None:
+    """Report a mistake that stubs hide, but that would fail in a cluster."""
+    warnings.warn(problem, stacklevel=2)
 
 
 class StubbedManifests(Listener):
@@ -41,6 +49,10 @@ class StubbedManifests(Listener):
         self._test_mistakes: list[Exception] = []
         for defined in self._handlers.values():
             preflight.check_renders(defined)
+            for problem in preflight.missing_keys(defined, self._bundle):
+                _warn(problem)
+        for problem in self._bundle.rejections:
+            _warn(f"{problem} {admission.REJECTED}")
         for job in self._bundle.jobs():
             is_pod_or_http = "queue" not in job
             if is_pod_or_http:
@@ -53,6 +65,20 @@ class StubbedManifests(Listener):
         await applying.apply_definitions(admin, self._bundle)
         for scheduler in self._bundle.of(JOB_SCHEDULER):
             await applying.apply_scheduler(admin, scheduler, is_suspended=False)
+        for run in self._bundle.of(FLOW_RUN):
+            await self._check_run(admin, run)
+
+    async def _check_run(self, admin: Admin, run: bundle.Resource) -> None:
+        """Warn if the broker would refuse to start a FlowRun. A test never starts one."""
+        request = applying.run_request(run)
+        if self._bundle.find(FLOW_TEMPLATE, request.template) is None:
+            return  # The template may be in a file that this test does not load.
+        request.dry_run = True
+        try:
+            with applying.blamed_on(run):
+                await admin.run_flow_template(request)
+        except ManifestError as error:
+            _warn(str(error))
 
     def route(self, app: Anvil, clock: Clock) -> Anvil:
         """Divide the steps between the two apps, and return the app for the test's worker.

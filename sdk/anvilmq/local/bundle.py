@@ -10,16 +10,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from anvilmq.manifests import definitions, parsing, pod_checks, resources, schema, specs, validation
-from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER, QUEUE, WORKER_POOL
+from anvilmq.manifests import admission, parsing, pod_checks, resources
+from anvilmq.manifests.resources import CONFIG_MAP, FLOW_TEMPLATE, JOB_SCHEDULER, SECRET
 from anvilmq.manifests.specs import ManifestError
-from anvilmq.runner.request_parts import check_url
 
-SECRET: Final = "Secret"
-CONFIG_MAP: Final = "ConfigMap"
-_OWN_KINDS: Final = (FLOW_TEMPLATE, JOB_SCHEDULER, FLOW_RUN, QUEUE, WORKER_POOL)
 _EXTENSIONS: Final = (".yaml", ".yml", ".json")
-_NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
 _KEY: Final = re.compile(r"(?a)(?!\.\.|\.$)[\w.-]{1,253}")
 
 
@@ -50,10 +45,12 @@ class Bundle:
 
     Attributes:
         skipped: The number of documents of each kind that a local run does not use.
+        rejections: Why Kubernetes would reject the resources, although they can be used.
     """
 
     def __init__(self) -> None:
         self.skipped: Counter[str] = Counter()
+        self.rejections: list[str] = []
         self._resources: dict[tuple[str, str], Resource] = {}
 
     def add(self, data: bytes, source: str) -> None:
@@ -73,6 +70,8 @@ class Bundle:
                     f"metadata.name: {earlier.source} already has this resource; remove one of them"
                 )
             self._resources[resource.kind, resource.name] = resource
+            for problem in admission.rejections(document, resource.name, resource.spec):
+                self.rejections.append(str(resource.error(problem)))
 
     def find(self, kind: str, name: str) -> Resource | None:
         """Return a resource, or None if the input does not have it."""
@@ -152,8 +151,8 @@ def _is_used(document: Mapping[str, Any]) -> bool:
     if group == resources.GROUP:
         return bool(kind != resources.BROKER)
     # The API group is not AnvilMQ's. If it has a dot, it is another project's group, so skip the
-    # document. Otherwise the apiVersion is probably a typo, which `_check_header` will report.
-    return kind in _OWN_KINDS and "." not in group
+    # document. Otherwise the apiVersion is probably a typo, which `check_header` will report.
+    return kind in admission.OWN_KINDS and "." not in group
 
 
 def _read(document: Mapping[str, Any], source: str) -> Resource:
@@ -170,77 +169,14 @@ def _read(document: Mapping[str, Any], source: str) -> Resource:
     # The spec is filled in last. Until then, the resource only serves to name itself in errors.
     resource = Resource(kind, name, source, spec={}, namespace=str(metadata.get("namespace") or ""))
     try:
-        _check_header(document, name)
-        spec = _data(document) if kind in (SECRET, CONFIG_MAP) else _spec(document, name)
-    except (ManifestError, resources.Malformed) as error:
-        raise resource.error(str(error)) from None
-    except RecursionError:
-        raise resource.error("spec: a value is nested too deeply; flatten it") from None
-    return resource._replace(spec=spec)
-
-
-def _check_header(document: Mapping[str, Any], name: str) -> None:
-    """Raise ManifestError if a document's kind, apiVersion or name is invalid, or a top-level field is unknown."""
-    kind = document["kind"]
-    is_core = kind in (SECRET, CONFIG_MAP)
-    if not is_core and kind not in _OWN_KINDS:
-        # A Broker is valid too, but it is skipped before this check.
-        raise ManifestError(f"kind: must be one of {', '.join(_OWN_KINDS)} or {resources.BROKER}")
-    version = "v1" if is_core else resources.API_VERSION
-    if document.get("apiVersion") != version:
-        raise ManifestError(f"apiVersion: must be {version}")
-    max_length = 253 if is_core or kind == QUEUE else 63
-    if not _NAME.fullmatch(name) or len(name) > max_length:
-        raise ManifestError(
-            f"metadata.name: must have up to {max_length} lower-case letters, digits, dashes and dots"
-        )
-    if kind == SECRET and not all(str(field).isalpha() for field in document):
-        # Valid top-level fields have only letters. Any other may be a misplaced secret, so the
-        # error must not name it.
-        raise ManifestError("has an unknown field; indent its values under stringData")
-    contents = {
-        SECRET: ("data", "stringData", "type", "immutable"),
-        CONFIG_MAP: ("data", "binaryData", "immutable"),
-    }
-    content_fields = contents.get(kind, ("spec", "status"))
-    validation.reject_unknown(document, ("apiVersion", "kind", "metadata", *content_fields))
-
-
-def _spec(document: Mapping[str, Any], name: str) -> dict[str, Any]:
-    """Validate and return the spec of an AnvilMQ resource. Raises an error for the first problem."""
-    kind = document["kind"]
-    spec: dict[str, Any] = schema.check(document.get("spec") or {}, kind, "spec")
-    try:
-        if kind == FLOW_TEMPLATE:
-            validation.check_template(resources.parse(spec, specs.TemplateSpec))
-        elif kind == JOB_SCHEDULER:
-            validation.check_scheduler(resources.parse(spec, specs.SchedulerSpec))
-        first_problem = next(pod_checks.problems(kind, spec), None)
-        if first_problem is not None:
-            raise ManifestError(first_problem)
-        for field, job in pod_checks.jobs(kind, spec):
-            _check_request(job.get("http"), f"{field}.http")
+        admission.check_header(document, name)
+        if kind in (SECRET, CONFIG_MAP):
+            spec: dict[str, Any] = _data(document)
+        else:
+            spec = admission.check_spec(document, name)
     except ManifestError as error:
-        raise ManifestError(f"spec.{error}") from None
-    # The conversion to protobuf runs only for the errors that it raises.
-    if kind == FLOW_TEMPLATE:
-        definitions.template(name, spec)
-    elif kind == JOB_SCHEDULER:
-        definitions.scheduler(name, spec)
-    return spec
-
-
-def _check_request(request: Mapping[str, Any] | None, path: str) -> None:
-    """Raise ManifestError unless a job's `http` block, if it has one, has either a valid url or a urlFrom."""
-    if request is None:
-        return
-    if ("url" in request) == ("urlFrom" in request):
-        raise ManifestError(f"{path}: set exactly one of url and urlFrom")
-    try:
-        if "url" in request:
-            check_url(request["url"])
-    except ValueError as error:
-        raise ManifestError(f"{path}.url: {error}") from None
+        raise resource.error(str(error)) from None
+    return resource._replace(spec=spec)
 
 
 def _data(document: Mapping[str, Any]) -> dict[str, bytes]:

@@ -6,8 +6,9 @@ import contextlib
 
 from anvilmq.context import Job
 from anvilmq.local import kubelet
-from anvilmq.local.bundle import SECRET, Bundle
+from anvilmq.local.bundle import Bundle
 from anvilmq.local.stubs import StubRequest
+from anvilmq.manifests.resources import SECRET
 from anvilmq.pods.handlers import Http
 from anvilmq.runner import request_parts
 
@@ -18,7 +19,8 @@ def secret_url(request: Http, bundle: Bundle) -> str | None:
         return None
     name = request.url_from.secret_name
     try:
-        url = kubelet.data_of(bundle, SECRET, name).get("url", b"").decode("utf-8-sig").strip()
+        value = kubelet.entry_of(bundle, SECRET, name, "url") or b""
+        url = value.decode("utf-8-sig").strip()
         request_parts.check_url(url)
     except ValueError:
         raise kubelet.Unresolved(

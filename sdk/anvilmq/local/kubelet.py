@@ -6,8 +6,9 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from anvilmq.local.bundle import CONFIG_MAP, SECRET, Bundle
+from anvilmq.local.bundle import Bundle
 from anvilmq.manifests import pod_checks
+from anvilmq.manifests.resources import CONFIG_MAP, SECRET
 
 _VARIABLE: Final = re.compile(r"\$\$|\$\(([^)]*)\)")
 _MAP_ENTRY: Final = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
@@ -19,6 +20,10 @@ Fields = Mapping[str, Any]
 
 class Unresolved(Exception):
     """A pod needs something that the manifests lack. The message has a remedy, and never a Secret's value."""
+
+
+class MissingData(Unresolved):
+    """The manifests lack a Secret, a ConfigMap or one of its keys."""
 
 
 class File(NamedTuple):
@@ -103,7 +108,9 @@ def _key_ref_variable(name: str, kind: str, key_ref: Fields, bundle: Bundle) -> 
     Return {} if the key is missing and the reference is optional.
     """
     is_optional = key_ref.get("optional", False)
-    value = _entry(bundle, kind, key_ref.get("name", ""), key_ref.get("key", ""), is_optional)
+    value = entry_of(
+        bundle, kind, key_ref.get("name", ""), key_ref.get("key", ""), is_optional=is_optional
+    )
     if value is None:
         return {}
     return {name: _as_text(value, name)}
@@ -135,7 +142,7 @@ def files(volume: Fields, pod: Fields, bundle: Bundle) -> dict[str, File] | None
         }
     selected = {}
     for item in source["items"]:
-        content = _entry(bundle, kind, name, item.get("key", ""), is_optional)
+        content = entry_of(bundle, kind, name, item.get("key", ""), is_optional=is_optional)
         if content is not None:
             selected[item["path"]] = File(content, item.get("mode", mode))
     return selected
@@ -150,16 +157,18 @@ def data_of(
         return resource.spec
     if is_optional:
         return {}
-    raise Unresolved(
+    raise MissingData(
         f"the input has no {kind} named {name!r}; add a file that defines it, or stub the step"
     )
 
 
-def _entry(bundle: Bundle, kind: str, name: str, key: str, is_optional: bool) -> bytes | None:
+def entry_of(
+    bundle: Bundle, kind: str, name: str, key: str, *, is_optional: bool = False
+) -> bytes | None:
     """Return one value of a Secret or a ConfigMap. If it is missing, raise Unresolved unless it is optional."""
     value = data_of(bundle, kind, name, is_optional=is_optional).get(key)
     if value is None and not is_optional:
-        raise Unresolved(f"{kind} {name} has no key {key!r}; add it, or stub the step")
+        raise MissingData(f"{kind} {name} has no key {key!r}; add it, or stub the step")
     return value
 
 

@@ -7,12 +7,14 @@ from typing import Any, Final, NamedTuple
 
 APPLIED: Final[Mapping[str, str]] = {
     "metadata": "name labels annotations",
-    "spec": "containers initContainers volumes securityContext restartPolicy terminationGracePeriodSeconds",
+    "spec": """containers initContainers volumes securityContext restartPolicy
+        terminationGracePeriodSeconds activeDeadlineSeconds""",
     "spec.securityContext": "runAsUser runAsGroup runAsNonRoot fsGroup supplementalGroups",
     "spec.volumes[]": "name emptyDir secret configMap downwardAPI persistentVolumeClaim hostPath",
     "spec.volumes[].emptyDir": "",
     "container": """name image imagePullPolicy command args workingDir env envFrom volumeMounts resources securityContext
-        restartPolicy startupProbe terminationMessagePath terminationMessagePolicy""",
+        restartPolicy startupProbe terminationMessagePath terminationMessagePolicy lifecycle""",
+    "container.lifecycle": "",
     "container.env[].valueFrom": "secretKeyRef configMapKeyRef fieldRef resourceFieldRef",
     "container.volumeMounts[]": "name mountPath readOnly subPath subPathExpr",
     "container.resources": "limits",
@@ -27,16 +29,18 @@ APPLIED: Final[Mapping[str, str]] = {
 IGNORED: Final[Mapping[str, str]] = {
     "spec": """affinity nodeName nodeSelector tolerations topologySpreadConstraints priority priorityClassName
         preemptionPolicy schedulerName os runtimeClassName imagePullSecrets serviceAccountName serviceAccount
-        automountServiceAccountToken enableServiceLinks dnsPolicy""",
+        automountServiceAccountToken enableServiceLinks dnsPolicy dnsConfig""",
     "spec.securityContext": "seccompProfile appArmorProfile seLinuxOptions fsGroupChangePolicy",
     "spec.volumes[].emptyDir": "medium sizeLimit",
-    "container": "ports livenessProbe readinessProbe resizePolicy",
+    "container": "ports livenessProbe readinessProbe resizePolicy stdin stdinOnce tty",
+    "container.lifecycle": "preStop stopSignal",
+    "container.volumeMounts[]": "mountPropagation",
     "container.resources": "requests",
     "container.resources.limits": "cpu ephemeral-storage",
     "container.securityContext": "seccompProfile appArmorProfile seLinuxOptions",
     "container.startupProbe": "successThreshold",
 }
-"""The fields that only a cluster can apply, and without which a pod still does the same work."""
+"""The fields without which a pod still does the same work."""
 _CONTAINERS: Final = ("spec.containers[]", "spec.initContainers[]")
 _HARMLESS: Final[tuple[object, ...]] = (False, "", [], {}, "None", "Default")
 """The values with which a refused field, such as `privileged`, asks for nothing."""

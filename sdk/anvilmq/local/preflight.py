@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
-from anvilmq.local import http_steps, kubelet, pod_fields
+from anvilmq.local import http_steps, kubelet, pod_fields, required_data
 from anvilmq.local.bundle import Bundle
 from anvilmq.local.steps import DefinedHandler
 from anvilmq.manifests import pod_checks, strings
 from anvilmq.manifests.resources import Malformed
+from anvilmq.manifests.specs import ManifestError
 from anvilmq.pods import attempt
-from anvilmq.pods.handlers import MANAGED_POOL, Pool
+from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 
 Fields = Mapping[str, Any]
 
@@ -26,30 +27,86 @@ def check_renders(defined: DefinedHandler) -> None:
         raise defined.resource.error(f"{defined.field}.pod: {error}") from None
 
 
-def check_runs(defined: DefinedHandler, bundle: Bundle, host_volumes: Collection[str]) -> None:
-    """Raise ManifestError for the first reason why a handler's request or pod cannot really run on this machine.
+def check_runs(
+    handlers: Iterable[DefinedHandler],
+    bundle: Bundle,
+    host_volumes: Collection[str],
+    ignored: Collection[str] = (),
+) -> None:
+    """Raise one ManifestError with every reason why these handlers cannot run on this machine.
 
-    `host_volumes` names the volumes for which the user has supplied a directory.
+    The message ends with a draft of the Secrets and ConfigMaps that the input lacks.
+
+    Args:
+        host_volumes: The volumes for which the user has supplied a directory.
+        ignored: The unsupported fields that the user has chosen to ignore.
     """
-    handler = defined.handler
+    # Steps often share a problem, as through podDefaults. Each is reported where it first occurs.
+    located_problems: dict[str, str] = {}
+    absent = []
+    for defined in handlers:
+        for requirement, problem in required_data.missing(defined.handler, bundle):
+            located_problems.setdefault(problem, _locate(defined, f"{requirement.path}: {problem}"))
+            if bundle.find(requirement.kind, requirement.name) is None:
+                absent.append(requirement)
+        for problem in _handler_problems(defined.handler, bundle, host_volumes, ignored):
+            located_problems.setdefault(problem, _locate(defined, problem))
+    lines = list(located_problems.values())
+    if not lines:
+        return
+    if len(lines) > 1:
+        lines = [
+            f"the run cannot start, for {len(lines)} reasons:",
+            *(f"- {line}" for line in lines),
+        ]
+    if absent:
+        lines += ["", "Save this as a file, fill in test values, and add the file to the command:"]
+        lines.append(required_data.draft_manifests(absent))
+    raise ManifestError("\n".join(lines))
+
+
+def missing_keys(defined: DefinedHandler, bundle: Bundle) -> Iterator[str]:
+    """Yield a message for each key that a handler needs from a supplied resource that lacks it."""
+    for requirement, _ in required_data.missing(defined.handler, bundle):
+        if bundle.find(requirement.kind, requirement.name) is not None:
+            problem = f"{requirement.kind} {requirement.name} has no key {requirement.key!r}"
+            remedy = "correct the key or add it, because the step cannot start in a cluster"
+            yield _locate(defined, f"{requirement.path}: {problem}; {remedy}")
+
+
+def _locate(defined: DefinedHandler, problem: str) -> str:
+    """Put the file, the resource and the handler's path before a problem."""
+    return str(defined.resource.error(f"{defined.field}.{problem}"))
+
+
+def _handler_problems(
+    handler: Handler, bundle: Bundle, host_volumes: Collection[str], ignored: Collection[str]
+) -> Iterator[str]:
+    """Yield the problems of a request or a pod, other than missing Secrets, ConfigMaps and keys."""
     if handler.http is not None:
-        try:
-            # These calls only check that the Secrets exist and are valid.
-            http_steps.secret_url(handler.http, bundle)
-            http_steps.headers(handler.http, bundle)
-        except kubelet.Unresolved as error:
-            raise defined.resource.error(f"{defined.field}.http: {error}") from None
+        for read_secret in (http_steps.secret_url, http_steps.headers):
+            try:
+                read_secret(handler.http, bundle)
+            except kubelet.MissingData:
+                continue
+            except kubelet.Unresolved as error:
+                yield f"http: {error}"
     if handler.pod is not None:
-        problem = next(pod_problems(handler.pod, bundle, host_volumes), None)
-        if problem is not None:
-            raise defined.resource.error(f"{defined.field}.pod.{problem}")
+        for problem in pod_problems(handler.pod, bundle, host_volumes, ignored):
+            yield f"pod.{problem}"
 
 
-def pod_problems(pod: Fields, bundle: Bundle, host_volumes: Collection[str]) -> Iterator[str]:
-    """Yield the reasons why a valid pod cannot run locally. Each starts with the path of a field."""
+def pod_problems(
+    pod: Fields, bundle: Bundle, host_volumes: Collection[str], ignored: Collection[str] = ()
+) -> Iterator[str]:
+    """Yield the reasons why a valid pod cannot run locally. Each starts with the path of a field.
+
+    Missing Secrets, ConfigMaps and keys are left to `required_data`.
+    """
     for field in pod_fields.unapplied(pod):
-        if field.is_refused:
-            yield f"{field.path}: a local run does not support this field; remove it, or stub the step"
+        if field.is_refused and field.name not in ignored:
+            remedy = f"add --ignore-field {field.name} to run without it, or stub the step"
+            yield f"{field.path}: a local run does not support this field; {remedy}"
     if len(pod["spec"]["containers"]) > 1:
         remedy = "move the others to initContainers, with restartPolicy: Always for a sidecar, or stub the step"
         yield f"spec.containers: a local run supports only one ordinary container; {remedy}"
@@ -63,6 +120,8 @@ def pod_problems(pod: Fields, bundle: Bundle, host_volumes: Collection[str]) -> 
         try:
             if not _depends_on_run_time_values(volume):
                 kubelet.files(volume, pod, bundle)  # Only checks that the contents can be resolved.
+        except kubelet.MissingData:
+            continue
         except kubelet.Unresolved as error:
             yield f"{path}: {error}"
 
@@ -84,6 +143,8 @@ def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundl
                     # Resolve each entry alone, so that the problem can name it.
                     with_only_this_item = {**container, "envFrom": [], "env": [], field: [item]}
                     kubelet.variables(pod, with_only_this_item, bundle)
+            except kubelet.MissingData:
+                continue
             except kubelet.Unresolved as error:
                 yield f"{path}.{field}[{item.get('name', index)}]: {error}"
 
@@ -93,9 +154,7 @@ def _depends_on_run_time_values(value: Fields) -> bool:
     return any("$(" in text for _, text in strings.with_fields(value))
 
 
-def ignored_fields(handlers: Iterable[DefinedHandler]) -> list[str]:
-    """Return the names of the fields that the pods set and a local run ignores."""
+def unapplied_fields(handlers: Iterable[DefinedHandler]) -> list[str]:
+    """Return the names of the fields that the pods set and a local run ignores or refuses."""
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
-    return sorted(
-        {field.name for pod in pods for field in pod_fields.unapplied(pod) if not field.is_refused}
-    )
+    return sorted({field.name for pod in pods for field in pod_fields.unapplied(pod)})

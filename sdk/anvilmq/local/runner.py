@@ -21,7 +21,7 @@ from anvilmq.local.steps import DefinedHandler
 from anvilmq.local.stubs import Stub, StubCall, StubFailed, Stubs
 from anvilmq.manifests import pod_references
 from anvilmq.manifests.resources import FLOW_TEMPLATE, Malformed
-from anvilmq.outcomes import HandlerFailed, HandlerRemoved
+from anvilmq.outcomes import CannotRunLocally, HandlerFailed
 from anvilmq.pods import delivery, lineage, workspace, workspace_scope
 from anvilmq.pods.attempt import JOB_NAME, AttemptId
 from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
@@ -174,11 +174,11 @@ class Runner:
     def _report_fatal(self, error: Exception) -> HandlerFailed:
         """Tell the listener of a mistake in the stubs or the manifests, and return the error for the caller to raise.
 
-        Such a mistake must fail the whole run. The returned error is therefore a HandlerRemoved,
+        Such a mistake must fail the whole run. The returned error is therefore a CannotRunLocally,
         which fails a flow even if the step is optional.
         """
         self._listener.cannot_run(error)
-        return HandlerRemoved(str(error), permanent=True)
+        return CannotRunLocally(str(error), permanent=True)
 
     def _require_stub(self, attempt: _Attempt) -> Stub:
         """Return the attempt's stub, or fail the whole run if it has none."""

@@ -119,10 +119,11 @@ def handlers(kind: str, name: str, spec: Mapping[str, Any]) -> Iterator[dict[str
 def require_none(document: Mapping[str, Any]) -> None:
     """Raise ManifestError if a valid manifest or bare spec has an inline handler.
 
-    Only the operator can run such a handler.
+    A broker cannot run such a handler by itself.
     """
     spec = document.get("spec", document)
+    remedy = "use kubectl apply, or run the manifest locally with `anvilmq try` or `anvilmq dev -f`"
     if any(any(handlers(kind, "", spec)) for kind in ("JobScheduler", "FlowTemplate")):
-        raise specs.ManifestError("a job with a pod or http needs the operator; use kubectl apply")
+        raise specs.ManifestError(f"a broker cannot run a pod or http by itself; {remedy}")
     if "workspace" in spec:
-        raise specs.ManifestError("workspace: needs the operator; use kubectl apply")
+        raise specs.ManifestError(f"workspace: a broker cannot provide it by itself; {remedy}")

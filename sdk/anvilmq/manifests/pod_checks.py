@@ -13,7 +13,7 @@ from anvilmq.manifests.specs import ManifestError
 
 _NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 _LABEL_VALUE: Final = re.compile(r"(?a)([A-Za-z0-9]([\w.-]{0,61}[A-Za-z0-9])?)?")
-_LABEL_KEY: Final = re.compile(
+LABEL_KEY: Final = re.compile(
     r"(?a)([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([\w.-]{0,61}[A-Za-z0-9])?"
 )
 _CHOICES: Final = {
@@ -35,7 +35,7 @@ Fields = Mapping[str, Any]
 def problems(kind: str, spec: Fields) -> Iterator[str]:
     """Yield the first mistake in each pod of a JobScheduler, a FlowTemplate or a WorkerPool."""
     try:
-        defaults = schema.check(spec.get("podDefaults") or {}, schema.POD, "podDefaults")
+        schema.check(spec.get("podDefaults") or {}, schema.POD, "podDefaults")
     except ManifestError as error:
         yield str(error)
         return
@@ -44,12 +44,19 @@ def problems(kind: str, spec: Fields) -> Iterator[str]:
             continue
         has_workspace = spec.get("workspace") is not None
         try:
-            pod = pod_defaults.merge(schema.check(job["pod"], schema.POD, f"{field}.pod"), defaults)
-            if job.get("workspace") is False:
-                pod = pod_defaults.without_mounts(pod, inline.WORKSPACE_VOLUME)
+            pod = with_defaults(spec, job, field)
             _check_pod(pod, f"{field}.pod", has_workspace=has_workspace)
         except ManifestError as error:
             yield str(error)
+
+
+def with_defaults(spec: Fields, job: Fields, field: str) -> Fields:
+    """Return the pod of the job at `field`, merged over podDefaults. Raises ManifestError."""
+    defaults = schema.check(spec.get("podDefaults") or {}, schema.POD, "podDefaults")
+    pod: Fields = pod_defaults.merge(schema.check(job["pod"], schema.POD, f"{field}.pod"), defaults)
+    if job.get("workspace") is False:
+        pod = pod_defaults.without_mounts(pod, inline.WORKSPACE_VOLUME)
+    return pod
 
 
 def jobs(kind: str, spec: Fields) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -93,7 +100,7 @@ def _check_pod(pod: Fields, path: str, *, has_workspace: bool) -> None:
     spec = pod.get("spec", {})
     if not spec.get("containers"):
         raise ManifestError(f"{path}.spec.containers: is required; add a container")
-    _check_labels(pod.get("metadata", {}).get("labels", {}), f"{path}.metadata.labels")
+    check_labels(pod.get("metadata", {}).get("labels", {}), f"{path}.metadata.labels")
     volume_names = {inline.WORKSPACE_VOLUME} if has_workspace else set()
     for index, volume in enumerate(spec.get("volumes", ())):
         where = f"{path}.spec.volumes[{index}]"
@@ -115,10 +122,11 @@ def _check_volume_source(volume: Fields, path: str) -> None:
             _check_relative(item.get("path", ""), f"{path}: the path of an item")
 
 
-def _check_labels(labels: Mapping[str, str], path: str) -> None:
+def check_labels(labels: Mapping[str, str], path: str) -> None:
+    """Raise ManifestError for the first invalid key or value in a mapping of labels."""
     rule = "use up to 63 letters, digits, dashes, dots and underscores"
     for key, value in labels.items():
-        if not _LABEL_KEY.fullmatch(key):
+        if not LABEL_KEY.fullmatch(str(key)):
             raise ManifestError(f"{path}: {key!r} is not a valid key; {rule}")
         # A value with a reference is not known until the pod is rendered.
         if "$(" not in value and not _LABEL_VALUE.fullmatch(value):

@@ -18,6 +18,8 @@ FLOW_TEMPLATE: Final = "FlowTemplate"
 FLOW_RUN: Final = "FlowRun"
 QUEUE: Final = "Queue"
 WORKER_POOL: Final = "WorkerPool"
+SECRET: Final = "Secret"
+CONFIG_MAP: Final = "ConfigMap"
 
 T = TypeVar("T")
 

@@ -6,13 +6,14 @@ import difflib
 import functools
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from importlib import resources
 from typing import Any, Final
 
 from anvilmq.manifests.specs import ManifestError
 
 POD: Final = "V1PodTemplateSpec"
+METADATA: Final = "V1ObjectMeta"
 _TYPES: Final[Mapping[str, tuple[type | tuple[type, ...], str]]] = {
     "object": (dict, "a mapping"),
     "array": (list, "a list"),
@@ -32,13 +33,29 @@ def check(value: Any, name: str, path: str) -> Any:
     """Validate a value against a schema, and drop its null fields as the API server does.
 
     Args:
-        name: The kind of resource whose spec this is, or POD.
+        name: The kind of resource whose spec this is, POD or METADATA.
         path: The path of the value, for messages.
 
     Raises:
         ManifestError: The value does not match the schema.
     """
     return _check(value, _schemas()[name], path)
+
+
+def objects(
+    value: Mapping[str, Any], name: str, path: str
+) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
+    """Yield the type's name, the path and the fields of a valid object and of each one in it."""
+    yield name, path, value
+    for field, item in value.items():
+        field_schema = _schemas()[name]["properties"][field]
+        if "$ref" in field_schema:
+            yield from objects(item, field_schema["$ref"], f"{path}.{field}")
+        elif "$ref" in field_schema.get("items", {}):
+            for index, element in enumerate(item):
+                yield from objects(
+                    element, field_schema["items"]["$ref"], f"{path}.{field}[{index}]"
+                )
 
 
 @functools.cache

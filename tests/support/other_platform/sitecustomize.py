@@ -10,7 +10,9 @@ import errno
 import importlib
 import os
 import re
+import select
 import signal
+import socket
 import sys
 import sysconfig
 
@@ -47,6 +49,15 @@ def _hide_linux(event, arguments):
             raise OSError("AF_UNIX path is abstract or too long")
 
 
+def _shut_down_as_macos(connection, how):
+    """Refuse to shut down the reading side of a socket whose peer has stopped sending."""
+    poller = select.poll()
+    poller.register(connection, select.POLLRDHUP)
+    if how != socket.SHUT_WR and poller.poll(0):
+        raise OSError(errno.ENOTCONN, "Socket is not connected")
+    socket.SocketType.shutdown(connection, how)
+
+
 def _not_implemented(*_):
     raise NotImplementedError
 
@@ -59,6 +70,8 @@ for _name in ("urllib.request", "multiprocessing.connection", "multiprocessing.s
 _remove(LINUX_ONLY)
 if hasattr(os, "process_cpu_count"):
     os.process_cpu_count = os.cpu_count  # Python chose the variant that calls sched_getaffinity at startup.
+if PLATFORM == "darwin":
+    socket.socket.shutdown = _shut_down_as_macos
 if PLATFORM == "win32":
     _remove(POSIX_ONLY)
     sys.modules.update(dict.fromkeys(("fcntl", "resource", "uvloop", "pwd", "termios")))

@@ -150,7 +150,11 @@ def test_gate_that_reads_an_optional_step_is_reported(lint):
 
 
 def test_gate_is_reported_through_a_step_that_is_skipped_with_it(lint):
-    steps = [*RELEASE["steps"][:2], job_step("sign", "$(steps.gate.result)"), job_step("publish", dependsOn=["sign"])]
+    steps = [
+        *RELEASE["steps"][:2],
+        job_step("sign", {"gate": "$(steps.gate.result)"}),
+        job_step("publish", dependsOn=["sign"]),
+    ]
     (warning,) = lint({"steps": steps})
     assert "step 'gate' is skipped, but step 'publish' still runs" in warning
 
@@ -160,7 +164,7 @@ def test_gate_is_reported_through_a_step_that_is_skipped_with_it(lint):
     [
         (0, job_step("scan")),
         (1, pod_step("gate", "$(steps.scan.result?.critical)")),
-        (2, job_step("publish", "$(steps.gate.result)")),
+        (2, job_step("publish", {"gate": "$(steps.gate.result)"})),
         (2, job_step("publish", dependsOn=["gate"], runIf="Finished")),
         (2, job_step("publish", when={"value": "$(steps.gate.state)", "in": ["completed"]})),
         (2, job_step("publish")),

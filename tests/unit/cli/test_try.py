@@ -152,7 +152,6 @@ BAD_INPUT = [
     ([template({"name": "a", "template": {"name": "inner"}})], (), "the input has no FlowTemplate named 'inner'"),
     ([template({"name": "a", "template": {"name": "pipeline"}})], (), "the template runs itself"),
     ([template(step("a"), params=[{"name": "day"}])], ALL, "--param: "),
-    (pod(main={"env": [SECRET_VARIABLE]}), (), "env[PASSWORD]: the input has no Secret named 'database'"),
     ([*pod(main={"env": [SECRET_VARIABLE]}), secret("database", user=PASSWORD)], (), "has no key 'password'"),
     ([secret("database") | {"data": {"password": PASSWORD}}], (), "data.password: is not valid base64"),
     (f"kind: Secret\nstringData:\n  password: {PASSWORD}: x\n", (), "pipeline.yaml: invalid YAML at line 3"),

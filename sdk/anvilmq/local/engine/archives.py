@@ -22,11 +22,12 @@ _GO_SYMLINK: Final = 1 << 27
 
 
 class Entry(NamedTuple):
-    """A file to upload, or a directory if it has no content. Its owner is root."""
+    """A file or a symbolic link to upload, or else a directory. Its owner is root."""
 
     mode: int
     group: int = 0
     content: bytes | None = None
+    link_target: str | None = None
 
 
 def _pack(entries: Mapping[str, Entry]) -> bytes:
@@ -38,6 +39,9 @@ def _pack(entries: Mapping[str, Entry]) -> bytes:
             content = entry.content or b""
             member = tarfile.TarInfo(path)
             member.type = tarfile.DIRTYPE if is_directory else tarfile.REGTYPE
+            if entry.link_target is not None:
+                member.type = tarfile.SYMTYPE
+                member.linkname = entry.link_target
             member.mode = entry.mode
             member.gid = entry.group
             member.size = len(content)

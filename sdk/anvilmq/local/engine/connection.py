@@ -4,35 +4,41 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import grp
+import importlib.util
+import os
 import shutil
 import socket
-import subprocess
-import tempfile
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent import futures
-from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 import docker
 
-from anvilmq.local.engine import settings
+from anvilmq.local.engine import podman, settings
 
 T = TypeVar("T")
 
 ERRORS: Final = (docker.errors.DockerException, OSError)
 """The exceptions of a failed call. Those of the `requests` package are OSErrors."""
-_DOCKER_SOCKET: Final = Path("/var/run/docker.sock")
 _CALL_TIMEOUT_S: Final = 120
 _CONNECT_TIMEOUT_S: Final = 30
-_START_TIMEOUT_S: Final = 60
-_PODMAN_SERVICE: Final = 'podman system service --time=0 "unix://$1/podman.sock" 2>"$1/log" & read -r _; kill $!; rm -r "$1"'
-"""Runs Podman's service until standard input is closed, which also happens if this process is killed."""
+_SUB_PATH_API_VERSION: Final = "1.45"  # Docker 26
 _REMEDY: Final = "start Docker or install Podman, or stub every pod with --stub '*=null'"
 
 
 class EngineError(Exception):
     """The engine is missing or has refused a request. The message has a remedy."""
+
+
+class _Unreachable(EngineError):
+    """The connection to an address has failed."""
+
+    def __init__(self, problem: str, remedy: str) -> None:
+        super().__init__(f"{problem}; {remedy}")
+        self.problem = problem
 
 
 class _Address(NamedTuple):
@@ -48,6 +54,8 @@ class Engine:
         api: The low-level client. Pass its methods to `call`.
         name: The product and its version, such as "Podman 4.3.1".
         identity: A value that is the same for each connection to this engine.
+        architecture: The architecture of its processor, such as "arm64".
+        mounts_sub_paths: Whether it can mount a path inside a volume by the volume's name.
     """
 
     def __init__(
@@ -59,6 +67,10 @@ class Engine:
         self.name = f"{'Podman' if self.is_podman else 'Docker'} {version['Version']}"
         # A Podman service that this command started has a new temporary address each time.
         self.identity = "podman" if is_own_service else address
+        self.architecture: str = version.get("Arch", "")
+        api_version = version.get("ApiVersion", "0")
+        has_sub_path_option = docker.utils.version_gte(api_version, _SUB_PATH_API_VERSION)
+        self.mounts_sub_paths: bool = has_sub_path_option and not self.is_podman
         self._pending: set[futures.Future[Any]] = set()
 
     async def call(self, function: Callable[..., T], *args: Any, **options: Any) -> T:
@@ -89,12 +101,13 @@ def explain(error: BaseException) -> str:
 
 
 def _root_cause(error: BaseException) -> object:
-    """Return the innermost exception of a chain, or only its description if it comes from the operating system."""
-    cause = error.__cause__ or error.__context__
-    while cause is not None:
-        error = cause
-        cause = error.__cause__ or error.__context__
-    return getattr(error, "strerror", None) or error
+    """Return the description of the operating system's error behind `error`, or else `error`."""
+    innermost = error
+    while cause := innermost.__cause__ or innermost.__context__:
+        innermost = cause
+    if isinstance(innermost, OSError):
+        return innermost.strerror or innermost
+    return error
 
 
 def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
@@ -124,16 +137,60 @@ async def connect(requested: str | None) -> AsyncIterator[Engine]:
     """
     async with contextlib.AsyncExitStack() as stack:
         address = _configured_address(requested)
-        is_own_service = address is None
         if address is None:
-            address = await stack.enter_async_context(_podman_service())
-        api, version = await asyncio.wrap_future(_in_thread(lambda: _open(address)))
-        stack.callback(api.close)
-        yield Engine(api, address.url, version, is_own_service=is_own_service)
+            engine = await _open_default(stack)
+        else:
+            engine = await _open(address)
+        stack.callback(engine.api.close)
+        yield engine
 
 
-def _open(address: _Address) -> tuple[Any, dict[str, Any]]:
-    """Return an API client for an address, and the engine's version details. Raises EngineError."""
+async def _open_default(stack: contextlib.AsyncExitStack) -> Engine:
+    """Connect to the first default socket that works, or else ask Podman. Raises EngineError."""
+    failures: list[EngineError] = []
+    for path in settings.default_sockets():
+        if not os.path.lexists(path):  # noqa: ASYNC240 - the call is brief
+            continue
+        try:
+            return await _open(_Address(f"unix://{path}", source="the default"))
+        except _Unreachable as error:
+            failures.append(error)
+    if shutil.which("podman") is None:
+        if failures:
+            raise failures[0]
+        raise EngineError(f"no container engine is running; {_REMEDY}")
+    try:
+        if sys.platform == "darwin":
+            return await _open_podman_machine()
+        path = await stack.enter_async_context(podman.service())
+        return await _open(_Address(f"unix://{path}", source="the default"), is_own_service=True)
+    except (podman.PodmanError, EngineError) as error:
+        # The user may have meant Docker, so report its problem too.
+        raise EngineError("\n".join(map(str, [*failures, error]))) from None
+
+
+async def _open_podman_machine() -> Engine:
+    """Connect to Podman's virtual machine. Raises EngineError or PodmanError."""
+    path = await podman.machine_socket()
+    try:
+        return await _open(_Address(f"unix://{path}", source="`podman machine inspect`"))
+    except _Unreachable as error:
+        raise EngineError(f"{error.problem}; run `podman machine start`") from None
+
+
+async def _open(address: _Address, *, is_own_service: bool = False) -> Engine:
+    """Connect to the engine at an address. Raises EngineError."""
+    if address.url.startswith("ssh://") and importlib.util.find_spec("paramiko") is None:
+        raise EngineError(
+            f"{address.source}: an ssh:// address needs another package; "
+            "run: pip install 'docker[ssh]'"
+        )
+    api, version = await asyncio.wrap_future(_in_thread(lambda: _create_client(address)))
+    return Engine(api, address.url, version, is_own_service=is_own_service)
+
+
+def _create_client(address: _Address) -> tuple[Any, dict[str, Any]]:
+    """Return an API client, and the engine's version details. This blocks."""
     try:
         if address.url.startswith("unix://"):
             # Try the socket first, because the docker package leaks its own socket if it cannot
@@ -150,18 +207,31 @@ def _open(address: _Address) -> tuple[Any, dict[str, Any]]:
         )
         api.timeout = _CALL_TIMEOUT_S
         return api, api.version()
-    except ERRORS as error:
+    except Exception as error:  # noqa: BLE001 - the SSH library has exceptions of its own
         problem = (
-            f"cannot reach the container engine at {address.url}, which {address.source} selects"
+            f"cannot reach the container engine at {address.url}, which {address.source} selects "
+            f"({explain(error)})"
         )
-        raise EngineError(f"{problem} ({explain(error)}); {_REMEDY}") from None
+        remedy = _REMEDY
+        if isinstance(error, PermissionError):
+            remedy = _permission_remedy(address.url.removeprefix("unix://"))
+        raise _Unreachable(problem, remedy) from None
+
+
+def _permission_remedy(socket_path: str) -> str:
+    """Return advice for a user who is not allowed to connect to a socket."""
+    with contextlib.suppress(OSError, KeyError):
+        group_id = os.stat(socket_path).st_gid  # noqa: PTH116
+        if group_id != 0:
+            group = grp.getgrgid(group_id).gr_name
+            return f"join the group {group} with `sudo usermod -aG {group} $USER`, and log in again"
+    return "only root can use that socket, so use rootless Podman or Docker"
 
 
 def _configured_address(requested: str | None) -> _Address | None:
-    """Return the engine's address, or None if Podman's service must be started. Raises EngineError.
+    """Return the address that the user has chosen, if any. Raises EngineError.
 
-    The `requested` address from --engine comes first, then Docker's settings, and then the default
-    sockets.
+    The `requested` address from --engine comes first, and then Docker's settings.
     """
     selected = _selected_by_docker()
     if requested is not None:
@@ -175,11 +245,6 @@ def _configured_address(requested: str | None) -> _Address | None:
                 f"to use it, add --engine {selected.url}"
             )
         return selected
-    for path in (_DOCKER_SOCKET, settings.podman_socket()):
-        if path.exists():
-            return _Address(url=f"unix://{path}", source="the default")
-    if shutil.which("podman") is None:
-        raise EngineError(f"no container engine is running; {_REMEDY}")
     return None
 
 
@@ -203,38 +268,3 @@ def _selected_by_docker() -> _Address | None:
             f"the Docker context {name} does not exist; choose another with `docker context use`"
         )
     return _Address(context.Host, f"the Docker context {name}", context.TLSConfig)
-
-
-@contextlib.asynccontextmanager
-async def _podman_service() -> AsyncIterator[_Address]:
-    """Run Podman's API service on a temporary socket during the block, and yield its address."""
-    directory = Path(tempfile.mkdtemp(prefix="anvilmq-podman-"))
-    # A new session keeps Ctrl-C from stopping the service, which the clean-up still needs.
-    service = await asyncio.create_subprocess_exec(
-        *("sh", "-c", _PODMAN_SERVICE, "sh", directory),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
-        start_new_session=True,
-    )
-    try:
-        await _wait_for_socket(directory)
-        yield _Address(url=f"unix://{directory}/podman.sock", source="the default")
-    finally:
-        # A line on its standard input makes the shell script stop the service and delete the
-        # directory.
-        await service.communicate(b"\n")
-
-
-async def _wait_for_socket(directory: Path) -> None:
-    """Wait for Podman's service to create its socket. Raises EngineError if it logs an error or takes too long."""
-    log = directory / "log"
-    give_up_at = asyncio.get_running_loop().time() + _START_TIMEOUT_S
-    while not (directory / "podman.sock").exists():
-        output = " ".join(log.read_text(errors="replace").split()) if log.exists() else ""
-        if "Error:" in output or asyncio.get_running_loop().time() > give_up_at:
-            problem = f"Podman's service did not start ({output or 'no output'})"
-            raise EngineError(
-                f"{problem}; start it or its machine yourself, and name its socket with --engine"
-            )
-        await asyncio.sleep(0.02)

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple
 
 from anvilmq.local import kubelet
+from anvilmq.local.engine.connection import Engine
 from anvilmq.local.engine.images import Image
+from anvilmq.local.engine.workspaces import Volume
 from anvilmq.manifests import pod_checks
 from anvilmq.outcomes import HandlerFailed
 
@@ -18,11 +21,16 @@ Fields = Mapping[str, Any]
 
 
 class Mount(NamedTuple):
-    """A path on the engine's machine, and where a container sees it."""
+    """A path on the engine's machine, and where a container sees it.
+
+    Attributes:
+        volume: The engine's volume that contains `source`, if any.
+    """
 
     source: str
     target: str
     is_read_only: bool
+    volume: Volume | None = None
 
 
 class Network(NamedTuple):
@@ -46,7 +54,7 @@ def build(
     mounts: Sequence[Mount],
     *,
     network: Network,
-    is_podman: bool,
+    engine: Engine,
 ) -> dict[str, Any]:
     """Return the body of the request that creates a container. Raises HandlerFailed."""
     pod_security = pod["spec"].get("securityContext", {})
@@ -58,16 +66,8 @@ def build(
     # Add any /etc/hosts and /etc/resolv.conf shared from a sidecar, unless the container mounts its
     # own.
     network_files = [file for file in network.files if file.target not in targets]
-    host["Mounts"] = [
-        {
-            "Type": "bind",
-            "Source": mount.source,
-            "Target": mount.target,
-            "ReadOnly": mount.is_read_only,
-        }
-        for mount in (*mounts, *network_files)
-    ]
-    if is_podman and host["ReadonlyRootfs"]:
+    host["Mounts"] = [_mount_config(mount, engine) for mount in (*mounts, *network_files)]
+    if engine.is_podman and host["ReadonlyRootfs"]:
         # Podman would leave these directories writable, so cover them with read-only mounts.
         host["Tmpfs"] = {path: "ro" for path in _PODMAN_WRITABLE if path not in targets}
     name = pod["metadata"]["name"]
@@ -91,16 +91,35 @@ def build(
     return config
 
 
+def _mount_config(mount: Mount, engine: Engine) -> dict[str, Any]:
+    """Return the engine's form of a mount.
+
+    A volume is mounted by its name if possible. Desktop engines look for the source of a bind mount
+    on the user's machine, where the volume's directory does not exist.
+    """
+    config = {"Target": mount.target, "ReadOnly": mount.is_read_only}
+    if mount.volume is None or not engine.mounts_sub_paths:
+        return config | {"Type": "bind", "Source": mount.source}
+    sub_path = PurePosixPath(mount.source).relative_to(mount.volume.path)
+    # Without NoCopy, Docker fills an empty directory with the image's files at the target.
+    options = {"Subpath": str(sub_path), "NoCopy": True}
+    return config | {"Type": "volume", "Source": mount.volume.name, "VolumeOptions": options}
+
+
+def runs_as_root(config: Fields) -> bool:
+    """Return whether a container's user is root. An empty user means root."""
+    return config["User"].partition(":")[0] in ("", "0", "root")
+
+
 def needs_writable_root(config: Fields) -> bool:
     """Return whether the directory / must be writable by its owner for this container to use it.
 
     Podman gives / the mode 0555. Root normally bypasses file permissions, but may lose that power
     if the container drops capabilities. The result is false for other users and for a read-only
-    file system, because they could not write to / anyway. An empty user means root.
+    file system, because they could not write to / anyway.
     """
     host = config["HostConfig"]
-    is_root = config["User"].partition(":")[0] in ("", "0", "root")
-    return is_root and bool(host["CapDrop"]) and not host["ReadonlyRootfs"]
+    return runs_as_root(config) and bool(host["CapDrop"]) and not host["ReadonlyRootfs"]
 
 
 def _privileges(security: Fields, pod_security: Fields) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import re
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent import futures
 from typing import Any, Final
 
 import docker
@@ -55,6 +56,9 @@ class Container:
             # Podman reports a missing program when attaching, before the start.
             self.start_error = explain(error)
             return
+        # `frames.close()` shuts the socket down, which macOS refuses once the peer has finished.
+        # It also leaves the response open, whose finalizer then fails on Python 3.13 and newer.
+        response = frames._response  # noqa: SLF001 - the package has no other way to close it
 
         def copy() -> None:
             """Pass the output from this thread to the log, until it ends or the connection or the loop is closed."""
@@ -64,7 +68,10 @@ class Container:
                 log.feed(chunk)
 
             # A closed connection raises OSError, and a closed event loop raises RuntimeError.
-            with contextlib.closing(frames), contextlib.suppress(OSError, RuntimeError):
+            with (
+                contextlib.suppress(OSError, RuntimeError, futures.CancelledError),
+                contextlib.closing(response),
+            ):
                 for chunk in _whole_lines(frames):
                     # Waiting for each chunk keeps a flood of output from filling the memory.
                     asyncio.run_coroutine_threadsafe(feed(chunk), loop).result()
@@ -91,6 +98,8 @@ class Container:
                 await self._engine.call_long_running(lambda: api.wait(self.id))
             state = await self._poll_state()
         await asyncio.wait([self._copying_output], timeout=_LOG_DRAIN_S)
+        if self._copying_output.done():
+            self._copying_output.result()  # Raises an unexpected error that cut the output short.
         return state
 
     async def _poll_state(self) -> Mapping[str, Any]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import shlex
+import stat
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -12,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import docker
 
 from anvilmq.admin import Admin
-from anvilmq.local import kubelet, preflight
+from anvilmq.local import kubelet, preflight, required_data
 from anvilmq.local.bundle import Bundle
 from anvilmq.local.engine import connection, container_config, containers, ownership, volumes
 from anvilmq.local.engine.archives import Entry, Files
@@ -41,11 +43,17 @@ class Options(NamedTuple):
         images: The image to use in place of another.
         volumes: The directory for each of a pod's volumes that is a claim or a host path.
         network: The name of the network to join, or None for the engine's default.
+        pull: When to pull images, or None to follow each imagePullPolicy.
+        platform: The platform of the images, such as "linux/amd64".
+        ignored_fields: The unsupported fields of a pod that the user has chosen to ignore.
     """
 
     images: Mapping[str, str]
     volumes: Mapping[str, Path]
     network: str | None
+    pull: str | None = None
+    platform: str | None = None
+    ignored_fields: Collection[str] = ()
 
 
 class Node:
@@ -89,7 +97,7 @@ class Node:
         self._pod_tasks.add(task)  # This lets `stop` cancel it.
         try:
             try:
-                async with asyncio.timeout(timeout_s):
+                async with asyncio.timeout(timeout_s), _active_deadline(output.pod):
                     await pod.run(workspace)
             finally:
                 await pod.stop()
@@ -138,7 +146,9 @@ async def open_node(
         if options.network is not None:
             await _check_network(engine, options.network)
         async with ownership.owning(engine) as owner:
-            images = Images(engine, options.images, note)
+            images = Images(
+                engine, options.images, note, pull=options.pull, platform=options.platform
+            )
             node = Node(
                 engine, owner, bundle, options, images, Workspaces(engine, owner, admin, store_id)
             )
@@ -153,6 +163,22 @@ async def open_node(
         ) from None
 
 
+@contextlib.asynccontextmanager
+async def _active_deadline(pod: Fields) -> AsyncIterator[None]:
+    """Cancel the block and raise HandlerFailed after the pod's own activeDeadlineSeconds."""
+    limit_s = pod["spec"].get("activeDeadlineSeconds")
+    deadline = asyncio.timeout(limit_s)
+    try:
+        async with deadline:
+            yield
+    except TimeoutError:
+        if not deadline.expired():
+            raise
+        raise HandlerFailed(
+            f"the pod ran for longer than its spec.activeDeadlineSeconds of {limit_s}"
+        ) from None
+
+
 async def _check_network(engine: Engine, name: str) -> None:
     """Raise EngineError unless --network names an existing network other than the host's."""
     not_a_bridge = (
@@ -160,6 +186,8 @@ async def _check_network(engine: Engine, name: str) -> None:
     )
     if name == "host" or ":" in name:  # A colon marks a mode such as container:ID.
         raise EngineError(not_a_bridge)
+    if name == "none":
+        return  # Both engines have this mode, but only Docker lists it as a network.
     try:
         details = await engine.call(engine.api.inspect_network, name)
     except docker.errors.NotFound:
@@ -216,11 +244,17 @@ class _Pod:
         supplied = list(self._node.options.volumes)
         if has_workspace:
             supplied.append(WORKSPACE_VOLUME)
-        problem = next(
-            preflight.pod_problems({"spec": self._pod["spec"]}, self._node.bundle, supplied), None
+        problems = preflight.pod_problems(
+            {"spec": self._pod["spec"]},
+            self._node.bundle,
+            supplied,
+            self._node.options.ignored_fields,
         )
+        problem = next(problems, None)
         if problem is not None:
             raise kubelet.Unresolved(problem)
+        for requirement, problem in required_data.missing_for_pod(self._pod, self._node.bundle):
+            raise kubelet.Unresolved(f"{requirement.path}: {problem}")
 
     async def _prepare_volumes(self, image: Image, workspace: Workspace | None) -> PodVolumes:
         """Create the pod's own volume, find or create its workspace, and fill them with their initial files."""
@@ -228,6 +262,7 @@ class _Pod:
         own = await self._engine.call(
             self._engine.api.create_volume, self._name, labels=node.owner.labels
         )
+        own_volume = Volume(self._name, own["Mountpoint"])
         binds = [f"{self._name}:{volumes.POD_MOUNT}"]
         workspace_volume: Volume | None = None
         if workspace is not None:
@@ -238,9 +273,9 @@ class _Pod:
         # starts, so any image works.
         config = {"Image": image.name, "Entrypoint": ["never-started"], "User": "0"}
         config_with_volumes = config | {"HostConfig": {"Binds": binds, "NetworkMode": "none"}}
-        container_id = await self._create(config_with_volumes, self._name, labels={})
+        container_id = await self._create(config_with_volumes, image, self._name, labels={})
         files = Files(self._engine, container_id)
-        pod_volumes = PodVolumes(self._pod, files, own["Mountpoint"], self._output.notes)
+        pod_volumes = PodVolumes(self._pod, files, own_volume, self._output.notes)
         await pod_volumes.prepare(node.bundle, workspace_volume, node.options.volumes)
         return pod_volumes
 
@@ -256,13 +291,15 @@ class _Pod:
             notes.progress.scope = workspace.scope_id
         notes.save()
 
-    async def _create(self, config: Fields, name: str, labels: Mapping[str, str]) -> str:
+    async def _create(
+        self, config: Fields, image: Image, name: str, labels: Mapping[str, str]
+    ) -> str:
         """Create a container with the owner's labels, without starting it, and return its ID."""
         labelled = {**config, "Labels": {**self._node.owner.labels, **labels}}
         # A cancelled call can still create the container, which `remove` then finds by its name.
         self._created_names.append(name)
         created = await self._engine.call(
-            self._engine.api.create_container_from_config, labelled, name
+            self._engine.api.create_container_from_config, labelled, name, image.platform
         )
         return str(created["Id"])
 
@@ -296,20 +333,37 @@ class _Pod:
                     variables,
                     mounts,
                     network=network,
-                    is_podman=self._engine.is_podman,
+                    engine=self._engine,
                 )
                 container_id = await self._create(
-                    config, f"{self._name}-{container['name']}", labels
+                    config, image, f"{self._name}-{container['name']}", labels
                 )
                 if self._engine.is_podman and container_config.needs_writable_root(config):
                     # Change the mode of / from Podman's 0555 to the 0755 that it has in a cluster.
                     await Files(self._engine, container_id).upload("/", {".": Entry(0o755)})
                 writes_to = pod_volumes.writable_sources(container)
+                if not container_config.runs_as_root(config):
+                    await self._warn_of_unwritable_directories(container, writes_to)
                 started = Container(self._engine, container_id, writes_to)
                 self._running.append(started)
                 node.running.add(started)
                 await started.start(self._output.logs[container["name"]])
         return started
+
+    async def _warn_of_unwritable_directories(
+        self, container: Fields, writes_to: Collection[str]
+    ) -> None:
+        """Warn about each --volume that a rootless engine keeps a non-root user from changing."""
+        for name, directory in self._node.options.volumes.items():
+            if str(directory) not in writes_to or directory.stat().st_mode & stat.S_IWOTH:
+                continue
+            details = await self._engine.call(self._engine.api.info)
+            if "name=rootless" in (details.get("SecurityOptions") or ()):
+                self._output.notes.warn(
+                    f"container {container['name']} may be unable to write to --volume {name}, "
+                    "because a rootless engine gives your files to the container's root user; "
+                    f"run: chmod o+rwx {shlex.quote(str(directory))}"
+                )
 
     async def _choose_network(self, paused: Collection[Container]) -> Network:
         """Return the network for the next container: that of the pod's first sidecar, or else the configured one.
@@ -334,7 +388,8 @@ class _Pod:
         if self._first_sidecar is None:
             self._first_sidecar = started  # The later containers join its network.
         self._sidecar_exits[asyncio.create_task(started.wait())] = container["name"]
-        if "startupProbe" in container:
+        # The user can choose to ignore the other types of probe.
+        if container.get("startupProbe", {}).keys() & {"exec", "tcpSocket"}:
             await self._unless_sidecar_exits(_probe_until_ready(container, started))
 
     async def _unless_sidecar_exits(self, work: Coroutine[Any, Any, Any]) -> Any:

@@ -16,7 +16,17 @@ def docker_context() -> str:
     return os.environ.get("DOCKER_CONTEXT", "")
 
 
-def podman_socket() -> Path:
+def docker_default_platform() -> str:
+    """Return the platform that DOCKER_DEFAULT_PLATFORM selects, or an empty string."""
+    return os.environ.get("DOCKER_DEFAULT_PLATFORM", "")
+
+
+def default_sockets() -> list[Path]:
+    """Return the paths at which Docker and Podman listen by default, in order of preference."""
+    return [Path("/var/run/docker.sock"), _podman_socket()]
+
+
+def _podman_socket() -> Path:
     """Return the path at which Podman's service listens for this user."""
     if os.geteuid() == 0:
         return Path("/run/podman/podman.sock")

@@ -25,6 +25,9 @@ WORKSPACE_MOUNT: Final = "/anvilmq-workspace"
 WORKSPACE_FILES: Final = "files"
 """The directory in the workspace's volume that the steps see. An upload cannot set the owner of the volume's root."""
 _SET_GROUP: Final = 0o2070
+_DATA_LINK: Final = "..data"
+_DATA_DIRECTORY: Final = "..1970_01_01_00_00_00.0000000000"
+"""The kubelet keeps the files of a Secret or a ConfigMap in a timestamped directory."""
 
 Fields = Mapping[str, Any]
 
@@ -37,12 +40,16 @@ class _Directory(NamedTuple):
         api_path: Its path for the engine's file API, or None for a directory that the user supplied
             on this machine.
         new_subdirectory: The mode and the group of a directory that a subPath creates.
+        volume: The engine's volume that contains it, if any.
+        has_data_link: Whether its files are links into the directory that `..data` points to.
     """
 
     source: str
     api_path: str | None
     new_subdirectory: Entry
     is_read_only: bool = False
+    volume: Volume | None = None
+    has_data_link: bool = False
 
 
 class PodVolumes:
@@ -54,13 +61,13 @@ class PodVolumes:
     Args:
         files: Reads and writes files through a helper container, which mounts the pod's own volume
             at POD_MOUNT and the run's workspace at WORKSPACE_MOUNT.
-        path: The directory of the pod's own volume on the container engine's host.
+        volume: The pod's own volume.
     """
 
-    def __init__(self, pod: Fields, files: Files, path: str, notes: Notes) -> None:
+    def __init__(self, pod: Fields, files: Files, volume: Volume, notes: Notes) -> None:
         self._pod = pod
         self._files = files
-        self._path = path
+        self._volume = volume
         self._notes = notes
         self._fs_group: int | None = pod["spec"].get("securityContext", {}).get("fsGroup")
         self._directories: dict[str, _Directory] = {}
@@ -104,19 +111,37 @@ class PodVolumes:
         path = f"pod/volumes/{name}"
         top = self._directory_entry(0o777 if files is None else 0o755)
         self._directories[name] = _Directory(
-            source=f"{self._path}/{path}",
+            source=f"{self._volume.path}/{path}",
             api_path=f"{POD_MOUNT}/{path}",
             new_subdirectory=top,
             is_read_only=files is not None,
+            volume=self._volume,
+            has_data_link=files is not None,
         )
         entries = {path: top}
-        for relative, file in (files or {}).items():
+        if files is not None:
+            entries |= self._linked_files(path, files, top)
+        return entries
+
+    def _linked_files(
+        self, path: str, files: Mapping[str, kubelet.File], directory: Entry
+    ) -> dict[str, Entry]:
+        """Return the entries of a volume in the kubelet's layout, with a link for each top name."""
+        data_path = f"{path}/{_DATA_DIRECTORY}"
+        entries = {
+            data_path: directory,
+            f"{path}/{_DATA_LINK}": Entry(0o777, link_target=_DATA_DIRECTORY),
+        }
+        for relative, file in files.items():
+            file_path = PurePosixPath(relative)
             # Add the directories above the file, outermost first. The slice drops ".".
-            for parent in reversed(PurePosixPath(relative).parents[:-1]):
-                entries[f"{path}/{parent}"] = top
+            for parent in reversed(file_path.parents[:-1]):
+                entries[f"{data_path}/{parent}"] = directory
             # As in Kubernetes, an fsGroup makes the file readable by its owner and that group.
             mode = file.mode if self._fs_group is None else file.mode | 0o440
-            entries[f"{path}/{relative}"] = Entry(mode, top.group, file.content)
+            entries[f"{data_path}/{file_path}"] = Entry(mode, directory.group, file.content)
+            top_name = relative.removeprefix("./").partition("/")[0]
+            entries[f"{path}/{top_name}"] = Entry(0o777, link_target=f"{_DATA_LINK}/{top_name}")
         return entries
 
     async def _add_workspace(self, workspace: Volume) -> None:
@@ -127,7 +152,7 @@ class PodVolumes:
         top = self._directory_entry(0o755)
         api_path = f"{WORKSPACE_MOUNT}/{WORKSPACE_FILES}"
         source = f"{workspace.path}/{WORKSPACE_FILES}"
-        self._directories[WORKSPACE_VOLUME] = _Directory(source, api_path, top)
+        self._directories[WORKSPACE_VOLUME] = _Directory(source, api_path, top, volume=workspace)
         async with workspace.preparing:
             # `groups` has the fsGroup of each earlier pod that used this workspace, with None for a
             # pod that had none.
@@ -174,18 +199,18 @@ class PodVolumes:
     async def mounts(self, container: Fields, variables: Mapping[str, str]) -> list[Mount]:
         """Return a container's mounts, and create the directory of each subPath. Raises HandlerFailed."""
         message_path = container.get("terminationMessagePath") or "/dev/termination-log"
-        mounts = [
-            Mount(
-                f"{self._path}/pod/messages/{container['name']}", message_path, is_read_only=False
-            )
-        ]
+        message_source = f"{self._volume.path}/pod/messages/{container['name']}"
+        mounts = [Mount(message_source, message_path, is_read_only=False, volume=self._volume)]
         for mount in container["volumeMounts"]:
             directory = self._directories[mount["name"]]
             parts = _sub_path(container, mount, variables)
+            if parts and directory.has_data_link:
+                parts = _without_data_links(parts)
             await self._prepare_sub_path(directory, parts, container)
             is_read_only = directory.is_read_only or mount.get("readOnly", False)
             target = str(PurePosixPath("/", mount["mountPath"]))
-            mounts.append(Mount("/".join((directory.source, *parts)), target, is_read_only))
+            source = "/".join((directory.source, *parts))
+            mounts.append(Mount(source, target, is_read_only, directory.volume))
         return mounts
 
     async def _prepare_sub_path(
@@ -272,6 +297,13 @@ def _sub_path(container: Fields, mount: Fields, variables: Mapping[str, str]) ->
     if problem:
         raise _sub_path_error(container, problem)
     return path.parts
+
+
+def _without_data_links(parts: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the real location of a subPath in a Secret, ConfigMap or downward API volume."""
+    if parts[0] == _DATA_LINK:
+        parts = parts[1:]
+    return (_DATA_DIRECTORY, *parts)
 
 
 def _sub_path_error(container: Fields, problem: str) -> HandlerFailed:

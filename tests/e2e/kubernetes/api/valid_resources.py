@@ -57,6 +57,7 @@ VALID: dict[str, Object] = {
     "a flow's parameters": scheduler(jobTemplate=None, flow={**FLOW, "params": {"day": "$(run.date)", "n": None}}),
     "a name of 63 characters": scheduler(LONGEST_NAME),
     "data": job(data={"a": [1, None]}),
+    "a worker's job with a time to live": job(ttlSecondsAfterFinished=60),
     "dataJSON": job(dataJSON="[1]"),
     "the maximum jitter": scheduler(jitterSeconds=3600),
     "no jitter": scheduler(jitterSeconds=0),

@@ -65,6 +65,9 @@ report() {
   for file in /scratch/init /secret/TOKEN /config/etc/conf /etc/one.conf /labels/team; do
     if [ -e $file ]; then echo "$file $(stat -L -c '%a %u %g' $file) $(cat $file 2>/dev/null || echo denied)"; fi
   done
+  for link in /secret/TOKEN /config/etc /labels/team; do
+    if [ -L $link ]; then echo "$link links to $(readlink $link)"; fi
+  done
   for directory in / /tmp /scratch /part /frozen /secret; do
     if touch $directory/new 2>/dev/null; then echo "$directory writable $(stat -c %g $directory/new)"; fi
   done

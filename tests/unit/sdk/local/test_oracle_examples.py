@@ -36,7 +36,7 @@ def test_each_step_has_a_handler_its_secrets_and_a_real_image(manifests, tmp_pat
     handlers = steps.handlers(resources)
     for step in steps.list_all(resources):
         if step.target:
-            preflight.check_runs(handlers[step.target], resources, ())
+            preflight.check_runs([handlers[step.target]], resources, ())
     assert "registry.example.com" not in str(manifests)
 
 

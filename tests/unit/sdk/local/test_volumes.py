@@ -7,6 +7,7 @@ import pytest
 from anvilmq.local.bundle import Bundle
 from anvilmq.local.engine.archives import Files
 from anvilmq.local.engine.volumes import PodVolumes
+from anvilmq.local.engine.workspaces import Volume
 from anvilmq.outcomes import HandlerFailed
 from anvilmq.pods.notes import Notes
 
@@ -17,7 +18,7 @@ async def mount_sub_path(sub_path, pod_directory, host_volumes):
     container = {"name": "main", "volumeMounts": [mount]}
     pod = {"spec": {"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]}}
     files = Mock(Files)
-    volumes = PodVolumes(pod, files, str(pod_directory), Mock(Notes))
+    volumes = PodVolumes(pod, files, Volume("pod", str(pod_directory)), Mock(Notes))
     await volumes.prepare(Bundle(), None, host_volumes)
     files.file_type.side_effect = ConnectionResetError
     await volumes.mounts(container, {})

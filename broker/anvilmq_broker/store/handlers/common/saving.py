@@ -91,7 +91,10 @@ def _save_attempts(tx: Transaction, changes: Sequence[Change]) -> None:
     tx.db.run_rows("insert_attempts", [job_rows.attempt_row(job.number, end) for job, end in ends])
     for job, end in ends:
         error = end.record.error
-        has_lost_handler = error is not None and error.type == "HandlerRemoved"
+        has_lost_handler = error is not None and error.type in (
+            "HandlerRemoved",
+            "CannotRunLocally",
+        )
         if has_lost_handler and job.graph_flags and job.terminal:
             graph_rows.make_failure_fatal(tx.db, job.number)
     long_histories = [job.number for job, _ in ends if job.starts > retention.ATTEMPTS_KEPT]

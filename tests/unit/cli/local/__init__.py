@@ -1,0 +1,1 @@
+"""CLI tests of local runs, which need no container engine."""
