@@ -23,11 +23,15 @@ PYTEST = $(BIN)/pytest --numprocesses=$(JOBS) --maxprocesses=8 --dist=worksteal 
 APT_INSTALL := apt-get install -o DPkg::Lock::Timeout=600 -y -qq
 CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench examples)
-# These directories of tests/e2e, and the tests in the two lists below them, have their own targets.
+# These directories of tests/e2e, and the tests in the three lists below them, have their own targets.
 # `make test` runs every other test.
-SEPARATE_SUITES := celery dashboard dbos disk docs extras failover go images kubernetes local monitoring node openapi postgres release s3 temporal
+SEPARATE_SUITES := celery dashboard dbos disk docs extras failover go images kubernetes local monitoring mysql node openapi platforms \
+	postgres release s3 temporal
 PROCESS_TESTS := $(addprefix tests/e2e/,processes cli fuzz grpc) tests/compatibility/test_suspended_handlers.py
 RELEASED_DATA_TESTS := tests/compatibility/test_data.py
+SLOW_TESTS := $(filter tests/%,$(shell cat tests/slow.txt))
+# Selects a suite's tests unless ARGS names others.
+tests_in = -o testpaths="$(strip $1)"
 
 export PYTHONSAFEPATH := 1
 # Without cached bytecode, each process that a test starts would compile all of its imports again.
@@ -39,7 +43,7 @@ export UV_SYSTEM_CERTS ?= true
 endif
 
 # A heading such as "##@ suites: Title" names the target that lists the targets below it.
-help suites campaigns:
+help suites:
 	@awk -F ':.*## ' -v list=$@ -v width=$(if $(filter help,$@),9,25) ' \
 		/^##@ / { is_listed = index($$0, "##@ " list ": ") == 1; if (is_listed) print substr($$0, length(list) + 7) } \
 		is_listed && /^[a-z0-9-]+:.*## / { printf "  %-" width "s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -50,15 +54,19 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 # One extra process keeps the cores busy while the real-process tests wait.
-test e2e-docs e2e-processes: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
-test: lint ## Run static checks and unit tests
-	@$(PYTEST) tests $(addprefix --ignore=tests/e2e/,$(SEPARATE_SUITES)) $(addprefix --ignore=,$(PROCESS_TESTS) $(RELEASED_DATA_TESTS)) $(ARGS)
+test test-slow e2e-docs e2e-processes: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
+test: lint ## Run static checks and the quick unit tests
+	@$(PYTEST) $(call tests_in,tests) $(addprefix --ignore=tests/e2e/,$(SEPARATE_SUITES)) \
+		$(addprefix --ignore=,$(PROCESS_TESTS) $(RELEASED_DATA_TESTS) $(SLOW_TESTS)) $(ARGS)
 
 unit: $(STAMP) ## Run the unit tests (ARGS=FILE or ARGS="-k receipt")
-	@$(PYTEST) -o testpaths=tests/unit $(ARGS)
+	@$(PYTEST) $(call tests_in,tests/unit) $(ARGS)
 
-e2e: $(STAMP) ## Test with real processes, servers, a browser and a cluster
-	@BIN=$(BIN) tools/e2e.sh e2e-processes e2e-docs $(E2E_CONTAINERS) $(E2E_HOST) $(E2E_ALONE)
+e2e: $(STAMP) ## Run the other tests of CI, with real servers and a cluster
+	@BIN=$(BIN) tools/e2e.sh test-slow e2e-processes e2e-docs $(E2E_CONTAINERS) $(E2E_HOST) $(E2E_ALONE)
+
+thorough: $(STAMP) ## Run the long tests, or some of their parts (PART=NAME)
+	@$(BIN)/python tools/thorough.py $(PART)
 
 static: lint
 lint: docs ## Check style, types, imports, the gRPC API and the manual
@@ -98,8 +106,9 @@ clean: ## Remove .venv, caches and build output
 	@rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 	@find operator broker dashboard sdk cli common proto tests tools bench examples -name __pycache__ -prune -exec rm -rf {} + 2>/dev/null || true
 
-suites: ## List the suites of `make e2e`, and the release targets
-campaigns: ## List the long campaigns
+suites: ## List the other test targets, and the release targets
+parts: $(STAMP) ## List the parts of `make thorough`
+	@$(BIN)/python tools/thorough.py --list
 
 cluster-prerequisites: $(BIN)/python
 	@PYTHONSAFEPATH= $(BIN)/python -m tools.cluster.prerequisites

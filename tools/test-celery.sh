@@ -15,4 +15,4 @@ export VIRTUAL_ENV=$PWD/build/celery-$version
 "$uv" pip install --quiet --no-deps celery-batches==0.11 # It does not yet declare support for Celery 5.7.
 
 # The tests mostly wait, so each group gets its own process. Celery and its dependencies emit warnings of their own.
-exec "$VIRTUAL_ENV/bin/pytest" --numprocesses=4 --dist=loadgroup --durations=5 --timeout=600 -W default tests/e2e/celery "$@"
+exec "$VIRTUAL_ENV/bin/pytest" --numprocesses=4 --dist=loadgroup --durations=5 --timeout=600 -W default "$@"

@@ -1,13 +1,24 @@
 """Manage the kind cluster for the end-to-end tests and the demo."""
 
 import argparse
+import functools
 import os
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Final
 
-from tools.cluster import demo, docker, images, laptop, lifecycle, settings
+from tools.cluster import demo, docker, images, laptop, lifecycle, rootless, settings
 from tools.cluster.commands import CommandError
+
+_ENGINES: Final[dict[str, Callable[[], AbstractContextManager[dict[str, str]]]]] = {
+    "with-engine": laptop.engine,
+    "with-docker": docker.engine,
+    "with-newest-docker": functools.partial(docker.engine, newest=True),
+    "with-rootless-podman": rootless.engine,
+}
 
 
 def main() -> None:
@@ -28,9 +39,9 @@ def main() -> None:
         case "run":
             with lifecycle.connected():
                 os.execvpe(options.program, [options.program, *options.args], settings.environment())  # noqa: S606
-        case "with-docker" | "with-engine":
+        case name if name in _ENGINES:
             laptop.install_busybox()
-            with docker.engine() if options.command == "with-docker" else laptop.engine() as environment:
+            with _ENGINES[name]() as environment:
                 laptop.provide_busybox(environment["CLUSTER_ENGINE"], environment)
                 sys.exit(subprocess.call([options.program, *options.args], env=environment))
         case "images":
@@ -57,6 +68,8 @@ def _parser() -> argparse.ArgumentParser:
         ("run", "run a program, such as kubectl or helm, with access to the cluster"),
         ("with-docker", "run a program with your Docker engine, or with a private one if you have none"),
         ("with-engine", "run a program with the cluster's container engine, but without a cluster"),
+        ("with-newest-docker", "run a program with a private Docker engine from Debian unstable"),
+        ("with-rootless-podman", "run a program with a rootless Podman from Debian unstable"),
     ):
         run = commands.add_parser(name, help=description)
         run.add_argument("program")

@@ -9,16 +9,14 @@ import hashlib
 import json
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from tools.cluster import network, offline, packages, prerequisites, settings
+from tools.cluster import network, offline, packages, prerequisites, services, settings, unstable
 from tools.cluster.commands import CommandError, exclusive, progress, reporting_activity, run
 from tools.cluster.engine import Engine
 
@@ -32,7 +30,6 @@ _PROGRAMS: Final = (
 """Programs that also run on Debian 12. The packaged runc does not, so the host provides that."""
 _BRIDGE: Final = "172.17.0.1"
 _WHEELS_PORT: Final = 8000
-_START_TIMEOUT_S: Final = 120
 _BASE_DOCKERFILE: Final = f"""
 FROM anvilmq-debian
 RUN mkdir /etc/uv \\
@@ -42,12 +39,16 @@ RUN mkdir /etc/uv \\
 
 
 @contextmanager
-def engine() -> Iterator[dict[str, str]]:
-    """Yield the environment for programs that use the engine. They must be started from this thread."""
-    if _has_own_engine():
+def engine(*, newest: bool = False) -> Iterator[dict[str, str]]:
+    """Yield the environment for programs that use the engine. They must be started from this thread.
+
+    Args:
+        newest: Run Debian unstable's engine with the containerd image store, even if the user has an engine.
+    """
+    if not newest and _has_own_engine():
         if prerequisites.engine_program("docker") != "docker":
             raise CommandError("the docker command runs Podman; to test with Podman, run `make e2e-images`")
-        progress(f"Using your Docker engine, version {_version(settings.environment())}")
+        progress(f"Using your Docker engine, version {services.version('docker', settings.environment())}")
         yield settings.environment() | {"CLUSTER_ENGINE": "docker"}
         return
     if os.geteuid() != 0 or not shutil.which("apt-get"):
@@ -57,17 +58,15 @@ def engine() -> Iterator[dict[str, str]]:
             packages.install_clients()  # The tests would otherwise try this where there is no network.
             _unpack()
             wheels = _download_wheels()
-        with _private_engine(wheels) as environment:
+            if newest:
+                unstable.unpack()
+        with _private_engine(wheels, newest=newest) as environment:
             yield environment
 
 
 def _has_own_engine() -> bool:
     # Docker Desktop and Colima select their socket with a context.
     return settings.has_docker() or bool(shutil.which("docker") and run("docker", "context", "show") != "default\n")
-
-
-def _version(environment: dict[str, str]) -> str:
-    return run("docker", "version", "--format={{.Server.Version}}", env=environment).strip()
 
 
 def _unpack() -> None:
@@ -106,15 +105,19 @@ def _download_wheels() -> Path:
 
 
 @contextmanager
-def _private_engine(wheels: Path) -> Iterator[dict[str, str]]:
+def _private_engine(wheels: Path, *, newest: bool) -> Iterator[dict[str, str]]:
     with tempfile.TemporaryDirectory(prefix="anvilmq-docker-", dir="/run") as name, network.temporary(_NAMESPACE):
         directory = Path(name)
-        environment = _configure(directory)
+        environment = _configure(directory, newest=newest)
+        command: list[str | Path] = ["dockerd", "--config-file", directory / "daemon.json"]
+        if newest:
+            command = unstable.command(*command, shared=directory)
         progress("Starting a private Docker engine")
-        with _background("dockerd", "--config-file", directory / "daemon.json", env=environment) as daemon:
-            progress(f"Using Docker {_wait_for_version(daemon, environment)}")
+        log = _HOME / "dockerd.log"
+        with services.running(*command, log=log, env=environment) as daemon:
+            progress(f"Using Docker {services.wait_for_version('docker', daemon, log, environment)}")
             server = ("-m", "http.server", f"--bind={_BRIDGE}", f"--directory={wheels}", str(_WHEELS_PORT))
-            with _background(sys.executable, *server, env=environment):
+            with services.running(sys.executable, *server, log=_HOME / "wheels.log", env=environment):
                 if not run("docker", "images", "--quiet", "anvilmq-debian", env=environment):
                     run("docker", "import", _HOME / "debian.tar", "anvilmq-debian", env=environment)
                 base = Engine("docker").base_image()
@@ -122,22 +125,24 @@ def _private_engine(wheels: Path) -> Iterator[dict[str, str]]:
                 yield environment
 
 
-def _configure(directory: Path) -> dict[str, str]:
+def _configure(directory: Path, *, newest: bool) -> dict[str, str]:
     """Write the settings of the engine and its client, and return the environment that selects them."""
     address = f"unix://{directory}/docker.sock"
-    daemon = {
+    daemon: dict[str, object] = {
         "hosts": [address],
-        "data-root": str(_HOME / "data"),
         "exec-root": str(directory / "exec"),
         "pidfile": str(directory / "docker.pid"),
         "containerd-namespace": _NAMESPACE,
-        "storage-driver": "overlay2",
         "bip": f"{_BRIDGE}/24",
         "iptables": False,
         "ip-masq": False,
         # Docker's higher default requires CAP_SYS_RESOURCE.
         "default-ulimits": {"nofile": {"Name": "nofile", "Soft": 20_000, "Hard": 20_000}},
     }
+    if newest:
+        daemon["features"] = {"containerd-snapshotter": True}
+    else:
+        daemon |= {"data-root": str(_HOME / "data"), "storage-driver": "overlay2"}
     (directory / "daemon.json").write_text(json.dumps(daemon))
     client = {"cliPluginsExtraDirs": [str(_HOME / "root/usr/libexec/docker/cli-plugins")]}
     (directory / "config.json").write_text(json.dumps(client))
@@ -154,25 +159,3 @@ def _configure(directory: Path) -> dict[str, str]:
         "CLUSTER_ENGINE": "docker",
         "CLUSTER_BUILD_FLAGS": "--build-arg=LIBSQL_LIBRARY=",
     }
-
-
-def _wait_for_version(daemon: subprocess.Popen[bytes], environment: dict[str, str]) -> str:
-    deadline = time.monotonic() + _START_TIMEOUT_S
-    while daemon.poll() is None and time.monotonic() < deadline:
-        try:
-            return _version(environment)
-        except CommandError:
-            time.sleep(0.5)
-    raise CommandError(f"Docker did not start:\n{(_HOME / 'dockerd.log').read_text()[-4000:]}")
-
-
-@contextmanager
-def _background(*command: str | Path, env: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    with (
-        (_HOME / f"{Path(command[0]).name}.log").open("wb") as log,
-        subprocess.Popen(command, env=env, stdout=log, stderr=log, start_new_session=True) as process,
-    ):
-        try:
-            yield process
-        finally:
-            process.terminate()

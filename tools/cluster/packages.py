@@ -8,7 +8,11 @@ from tools.cluster import settings
 from tools.cluster.commands import CommandError, exclusive, progress, run
 
 KUBERNETES_VERSION: Final = "1.34.3"
-_CLIENTS: Final = ("kubernetes-kind=0.30.0", f"kubernetes-client={KUBERNETES_VERSION}", "kubernetes-helm=4.2.0")
+_CLIENTS: Final = (
+    "kubernetes-kind=0.30.0",
+    f"kubernetes-client={KUBERNETES_VERSION}",
+    f"kubernetes-helm={settings.HELM_VERSION}",
+)
 _DEBIAN_PACKAGES: Final = {
     "containernetworking-plugins": "/usr/lib/cni/bridge",
     "iproute2": "ip",

@@ -8,7 +8,8 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "anvilmq-e2e"
-PROGRAMS: Final = CACHE / "programs"
+HELM_VERSION: Final = os.environ.get("CLUSTER_HELM") or "4.2.0"
+PROGRAMS: Final = CACHE / f"programs-helm-{HELM_VERSION}"
 STATE: Final = CACHE / "cluster"
 """Directory for files that are deleted with the cluster."""
 KUBECONFIG: Final = STATE / "kubeconfig"

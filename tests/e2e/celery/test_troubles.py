@@ -15,7 +15,7 @@ from tests.support.broker_process import free_ports
 from tests.support.waiting import wait_until
 
 LEASE_S = int(os.environ.get("ANVILMQ_TEST_LEASE", "3"))
-"""`make kill-celery` uses the default lease of 30 seconds."""
+"""`make thorough PART=celery-faults` uses the default lease of 30 seconds."""
 only_anvilmq = pytest.mark.parametrize("system", ["anvilmq"], indirect=True)
 
 

@@ -24,7 +24,7 @@ STAGES = {
     "argocd": [],
     "not deployed and not exclusive": ["--numprocesses=4", "--dist=worksteal"],
 }
-PYTEST = [sys.executable, "-m", "pytest", "--override-ini=testpaths=tests/e2e/kubernetes", "--durations=5"]
+PYTEST = [sys.executable, "-m", "pytest", "--durations=5"]
 
 
 def run_stage(markers, flags):

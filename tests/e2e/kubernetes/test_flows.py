@@ -17,7 +17,7 @@ from tests.support.rules import rule
 from tools.cluster import examples
 from tools.cluster.kubectl import Kubectl, Object
 
-pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
+pytestmark = pytest.mark.deployed
 
 API: Final = "anvilmq.io/v1alpha1"
 TEMPLATE: Final = "flowtemplate/import-catalogue"
@@ -81,6 +81,7 @@ def test_worker_pod_completes_each_run_of_the_applied_template_once(kubectl: Kub
     assert completed_jobs(kubectl, "2026-11-30") == sorted(jobs_per_run * 2)
 
 
+@pytest.mark.thorough
 def test_scheduler_starts_the_flow_without_creating_a_flowrun(kubectl: Kubectl) -> None:
     before = len(kubectl.list("flowruns"))
     kubectl("apply", "-f", str(examples.DIRECTORY / "scheduler-flow.yaml"))
@@ -95,6 +96,7 @@ def test_scheduler_starts_the_flow_without_creating_a_flowrun(kubectl: Kubectl) 
 
 
 @rule("5.3")
+@pytest.mark.thorough
 def test_failed_branch_fails_the_run_while_its_siblings_continue(kubectl: Kubectl) -> None:
     run = create_run(kubectl, bucket="s3://missing", day="broken")
     wait_for_state(kubectl, run, "Failed")
@@ -106,12 +108,14 @@ def test_failed_branch_fails_the_run_while_its_siblings_continue(kubectl: Kubect
 
 
 @rule("5.3")
+@pytest.mark.thorough
 def test_ignored_failure_does_not_fail_the_run(kubectl: Kubectl) -> None:
     run = create_run(kubectl, bucket="s3://data", day="no-images")
     assert wait_for_state(kubectl, run, "Succeeded")["progress"] == "5/5"
     assert "publish no-images" in completed_jobs(kubectl, "no-images")
 
 
+@pytest.mark.thorough
 def test_deleting_a_run_cancels_its_jobs(kubectl: Kubectl) -> None:
     with blocked_thumbnails(kubectl):
         run = create_run(kubectl, bucket="s3://data", day="deleted")
@@ -123,6 +127,7 @@ def test_deleting_a_run_cancels_its_jobs(kubectl: Kubectl) -> None:
     assert not [line for line in completed_jobs(kubectl, "deleted") if line.startswith(("publish", "thumbnails"))]
 
 
+@pytest.mark.thorough
 def test_template_edit_affects_only_new_runs(kubectl: Kubectl) -> None:
     (template,) = examples.load("flowtemplate.yaml")
     *other_nodes, thumbnails = template["spec"]["nodes"]
@@ -151,6 +156,7 @@ def single_job_template(name: str, **job: Any) -> str:
     return json.dumps({"apiVersion": API, "kind": "FlowTemplate", "metadata": {"name": name}, "spec": spec})
 
 
+@pytest.mark.thorough
 def test_large_payload_reaches_the_worker_intact(kubectl: Kubectl) -> None:
     payload = json.dumps({"bulk": "b" * LARGE_BYTES, "day": "$(params.day)"})
     kubectl("apply", "--server-side", "-f", "-", stdin=single_job_template("big", dataJSON=payload))
@@ -159,6 +165,7 @@ def test_large_payload_reaches_the_worker_intact(kubectl: Kubectl) -> None:
     assert completed_jobs(kubectl, "measured") == [f"measured {LARGE_BYTES}"]
 
 
+@pytest.mark.thorough
 def test_oversized_payload_is_reported_with_the_node_and_the_setting(kubectl: Kubectl) -> None:
     kubectl(
         "apply", "--server-side", "-f", "-", stdin=single_job_template("huge", data={"bulk": "b" * OVERSIZED_BYTES})
@@ -172,6 +179,7 @@ def test_oversized_payload_is_reported_with_the_node_and_the_setting(kubectl: Ku
     wait_for_state(kubectl, run, "TemplateNotReady")
 
 
+@pytest.mark.thorough
 def test_frozen_broker_is_reported_and_runs_continue_after_it_recovers(kubectl: Kubectl) -> None:
     with blocked_thumbnails(kubectl):
         running = create_run(kubectl, bucket="s3://data", day="frozen")

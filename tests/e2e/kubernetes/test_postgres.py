@@ -40,7 +40,6 @@ def get_from_pod(kubectl, pod, path):
 
 
 @pytest.mark.exclusive
-@pytest.mark.thorough
 def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kubectl):
     postgres = database.expose(kubectl)
     manifest = broker(tls={"enabled": True}, networkPolicy={"enabled": True})

@@ -79,7 +79,6 @@ def test_deleted_scheduler_is_removed_from_the_broker(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.exclusive
-@pytest.mark.thorough
 def test_jobs_continue_without_the_operator_and_edits_apply_when_it_returns(kubectl: Kubectl) -> None:
     chart.stop_operator()
     try:
@@ -90,7 +89,6 @@ def test_jobs_continue_without_the_operator_and_edits_apply_when_it_returns(kube
     wait_for_reports(kubectl, " csv")
 
 
-@pytest.mark.thorough
 def test_schedule_survives_a_killed_broker_without_repeating_a_tick(kubectl: Kubectl) -> None:
     wait_for_reports(kubectl, "done ")
     before = kubectl.get(POD)["metadata"]["uid"]

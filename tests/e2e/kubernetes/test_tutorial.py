@@ -11,7 +11,6 @@ pytestmark = pytest.mark.deployed
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.thorough
 def test_tutorial_works_as_written(kubectl, tmp_path):
     pools.allow_any_pod(kubectl)
     tutorial.follow(tmp_path, kubectl.namespace, images.STOCK)

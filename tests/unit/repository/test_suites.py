@@ -21,7 +21,7 @@ list-E2E_ALONE list-E2E_HOST:
 \t@echo host
 list-E2E_CONTAINERS:
 \t@echo cluster
-setup lint test e2e-docs e2e-processes host:
+setup lint test test-slow e2e-docs e2e-processes host:
 \t@true
 cluster:
 \t@sleep 1; exit 1
@@ -64,10 +64,9 @@ def test_help_fits_on_one_screen_and_each_target_is_in_one_list():
     screen = make("help").splitlines()
     assert len(screen) < 24
     assert max(map(len, screen)) <= 80
-    listed = re.findall(r"(?m)^  (\S+)", make("help") + make("suites") + make("campaigns"))
+    listed = re.findall(r"(?m)^  (\S+)", make("help") + make("suites"))
     source = (ROOT / "Makefile").read_text() + (ROOT / "tools/suites.mk").read_text()
     assert sorted(listed) == sorted(re.findall(r"(?m)^([a-z0-9-]+):.*## ", source))
-    assert "  simulation " in make("campaigns")
 
 
 def test_failover_suite_cannot_run_without_root(monkeypatch):

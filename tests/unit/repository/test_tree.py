@@ -11,7 +11,6 @@ from typing import Final
 from tests.unit.repository import tree
 
 MAX_TEST_FILES: Final = 40
-TEST_PREFIXES: Final = ("test_", "long_", "slow_")
 
 
 def test_top_level_source_directories_are_not_packages() -> None:
@@ -50,13 +49,13 @@ def test_every_module_has_a_docstring() -> None:
 
 
 def test_no_directory_has_too_many_test_files() -> None:
-    counts = Counter(path.parent for path in tree.python_files("tests") if path.name.startswith(TEST_PREFIXES))
+    counts = Counter(path.parent for path in tree.python_files("tests") if path.name.startswith("test_"))
     assert tree.relative([path for path, count in counts.items() if count > MAX_TEST_FILES]) == []
 
 
 def test_tests_do_not_import_each_other() -> None:
     files = tree.python_files("tests")
-    modules = "|".join(path.stem for path in files if path.name.startswith(TEST_PREFIXES))
+    modules = "|".join(path.stem for path in files if path.name.startswith("test_"))
     test_import = re.compile(rf"^\s*(from|import) tests\b.*\b({modules})\b", re.MULTILINE)
     offenders = [path for path in files if test_import.search(path.read_text(encoding="utf-8"))]
     assert tree.relative(offenders) == [], "remedy: move the shared code to a support module"

@@ -33,7 +33,7 @@ def api_port(request):
 @pytest.fixture(scope="package")
 def argocd(cluster, api_port, pytestconfig, tmp_path_factory):
     """Run Argo CD and provide the namespace that holds its Applications."""
-    assert servers.PREFIX.exists(), "Argo CD is not installed; run `make e2e-argocd`"
+    assert servers.PREFIX.exists(), "Argo CD is not installed; run `make thorough PART=argocd`"
     directory = pytestconfig.stash[LOG_DIRECTORY] = tmp_path_factory.mktemp("argocd")
     crds = [f"--filename={Path(__file__).with_name('crds.yaml')}"]
     with temporary_namespace(pytestconfig) as kubectl:

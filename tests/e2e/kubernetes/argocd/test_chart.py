@@ -12,7 +12,7 @@ import pytest
 from tests.e2e.kubernetes.argocd.application import Application
 from tools.cluster import chart, images
 
-pytestmark = [pytest.mark.argocd, pytest.mark.deployed, pytest.mark.thorough]
+pytestmark = [pytest.mark.argocd, pytest.mark.deployed]
 
 GROUP = "copy.anvilmq.io"
 CRDS = [f"customresourcedefinition/{path.stem}.{GROUP}" for path in (chart.DIRECTORY / "templates/crds").iterdir()]

@@ -98,7 +98,7 @@ def _scale_operator():
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    assert servers.PREFIX.exists(), "Argo CD is not installed; run `make e2e-argocd`"
+    assert servers.PREFIX.exists(), "Argo CD is not installed; run `make thorough PART=argocd`"
     with servers.running(tmp_path_factory.mktemp("argocd")) as address:
         yield address
 

@@ -1,1 +1,1 @@
-"""Tests that need two worker nodes. `make nodes` runs them."""
+"""Tests that need two worker nodes. `make thorough PART=nodes` runs them."""

@@ -1,0 +1,1 @@
+"""Scheduled pods beside CronJobs, and in crowded and quiet namespaces."""

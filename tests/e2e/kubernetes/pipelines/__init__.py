@@ -1,0 +1,1 @@
+"""Pipelines of pods at scale, under faults and with limits."""

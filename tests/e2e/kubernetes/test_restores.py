@@ -1,0 +1,97 @@
+"""The guide's procedures for a restore with a hold and for a damaged database."""
+
+import json
+from pathlib import PurePosixPath
+
+import pytest
+
+from anvilmq_proto.v1.types_pb2 import WAIT_REASON_RESTORE_HOLD
+from tests.e2e.docs import snippets
+from tests.e2e.kubernetes import load, plugin, pools, resources
+from tests.e2e.kubernetes.backups import BACKUP_CLAIM, GUIDE, LOCATION, follow
+from tests.e2e.kubernetes.resources import BROKER, POD
+from tests.e2e.kubernetes.waiting import wait_until
+from tools.cluster import examples
+
+pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
+
+DAMAGE = """
+from pathlib import Path
+
+path = Path("/data/db/anvilmq.db")
+data = bytearray(path.read_bytes())
+size = int.from_bytes(data[16:18])
+for start in range(0, len(data), size):
+    if b"row-25-" in data[start : start + size]:
+        data[start : start + size] = bytes(size)
+path.write_bytes(data)
+"""
+
+
+def return_to_backup(kubectl, path):
+    """Follow the guide with a hold, and wait until the new pod has restored the backup."""
+    kubectl.patch(BROKER, {"spec": {"suspend": True, "backup": {"restoreFrom": "latest", "restoreHold": True}}})
+    (block,) = snippets.read(GUIDE, "### Return to a backup on Kubernetes", "### Undo an upgrade")
+    follow(kubectl, block.text.replace("NAME.db", PurePosixPath(path).name))
+    kubectl.wait("--for=jsonpath={.status.reason}=RestoreHeld", BROKER)
+    assert kubectl.condition(BROKER)["status"] == "True"
+    assert kubectl.get(BROKER)["status"]["restoreHoldTime"]
+
+
+def resume(kubectl):
+    plugin.anvilmq(kubectl, "admin resume")
+    kubectl.wait("--for=jsonpath={.status.reason}=Available", BROKER)
+    assert "restoreHoldTime" not in kubectl.get(BROKER)["status"]
+
+
+def job_ids(kubectl, queue):
+    return set(plugin.anvilmq(kubectl, f"job list --queue {queue} --all --output name").split())
+
+
+def test_nothing_starts_until_the_broker_is_resumed(kubectl):
+    scheduler = resources.scheduler(schedule=None, everySeconds=1, jobTemplate={"queue": "ticks", "name": "tick"})
+    kubectl.apply(BACKUP_CLAIM, resources.broker(backup=LOCATION), scheduler)
+    with pools.connected(kubectl) as app:
+        job_id = app.ref("reports", "announce").add_sync({"text": "restored"}).id
+    wait_until(lambda: job_ids(kubectl, "ticks"), "the scheduler fires")
+
+    return_to_backup(kubectl, plugin.anvilmq(kubectl, "admin backup -q"))
+
+    ticks = job_ids(kubectl, "ticks")
+    # The hold also outlasts a restart of the pod.
+    kubectl("delete", POD)
+    kubectl.apply(*load.fast_worker())
+    kubectl.wait_for_rollout(examples.WORKER)
+    assert "admin resume" in plugin.anvilmq(kubectl, f"job why {job_id}")
+    with pools.connected(kubectl) as app:
+        job = pools.stored(app, app.handle(job_id))
+        assert (job.starts, job.wait.reason, job_ids(kubectl, "ticks")) == (0, WAIT_REASON_RESTORE_HOLD, ticks)
+        kubectl.wait("--for=jsonpath={.status.reason}=RestoreHeld", BROKER)
+        resume(kubectl)
+        assert app.handle(job_id).result_sync(timeout=pools.WAIT) == "restored"
+    wait_until(lambda: job_ids(kubectl, "ticks") > ticks, "the scheduler fires again")
+
+
+def test_salvage_keeps_the_readable_jobs_of_a_damaged_volume(kubectl, tmp_path):
+    kubectl.apply(BACKUP_CLAIM, resources.broker(backup=LOCATION))
+    with pools.connected(kubectl) as app:
+        added = [app.ref("rows", "load").add_sync(f"row-{number}-".ljust(1_500, "x")).id for number in range(50)]
+
+    manifest, start_pod, salvage = snippets.read(GUIDE, "### Salvage on Kubernetes", "### Limits of salvage")
+    container = kubectl.get("statefulset/anvilmq")["spec"]["template"]["spec"]["containers"][0]
+    pod = manifest.text.replace("BROKER_IMAGE", container["image"])
+    (tmp_path / manifest.title).write_text(pod.replace("BROKER_PULL_POLICY", container["imagePullPolicy"]))
+    follow(kubectl, f"cd {tmp_path}\n{start_pod.text}")
+    kubectl("exec", "pod/salvage", "--", "python", "-c", DAMAGE)
+    assert kubectl.exec("pod/salvage", "anvilmq", "admin", "verify", "/data").returncode == 1
+    follow(kubectl, f"cd {tmp_path}\n{salvage.text}")
+    report = json.loads((tmp_path / "salvage.json").read_text())
+
+    return_to_backup(kubectl, report["source"])
+
+    lost, saved = {job["jobId"] for job in report["lostJobs"]}, job_ids(kubectl, "rows")
+    assert added[25] in lost
+    assert len(lost) < 10
+    assert lost & saved == set()
+    assert lost | saved == set(added)
+    resume(kubectl)

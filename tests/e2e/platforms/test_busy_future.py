@@ -1,0 +1,62 @@
+"""The unit tests pass beside four busy processes, with their date set years ahead."""
+
+import contextlib
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.platforms import source_archive
+from tests.support import debian
+
+pytestmark = pytest.mark.timeout(source_archive.TIMEOUT_S)
+
+BUSY_PROCESSES = 4
+RUNNER_TESTS = "ARGS=tests/e2e/processes/operator_"
+
+
+@pytest.fixture
+def _busy_machine():
+    with contextlib.ExitStack() as stack:
+        for _ in range(BUSY_PROCESSES):
+            process = stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"]))
+            stack.callback(process.kill)
+        yield
+
+
+@pytest.fixture(scope="module")
+def future(tmp_path_factory):
+    """Return the settings with which libfaketime moves the wall clock five years ahead."""
+    prefix = tmp_path_factory.mktemp("faketime")
+    debian.unpack("libfaketime", prefix)
+    [library] = prefix.rglob("libfaketimeMT.so.1")
+    return {"LD_PRELOAD": str(library), "FAKETIME": "+5y", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
+def year(environment):
+    return int(subprocess.check_output(["date", "+%Y"], env=environment))
+
+
+def install(directory, version):
+    """Return the source and its environment. Downloads need the real date, at which certificates are valid."""
+    source = source_archive.extract(directory)
+    environment = source_archive.environment(Path.home())
+    source_archive.make(source, "setup", f"PYTHON={source_archive.python(version)}", env=environment)
+    return source, environment
+
+
+@pytest.mark.usefixtures("_busy_machine")
+@pytest.mark.parametrize("version", ["3.11", "3.14"])
+def test_make_test_passes(version, future, tmp_path):
+    source, environment = install(tmp_path, version)
+    assert year(environment | future) >= year(environment) + 4
+    source_archive.make(source, "test", env=environment | future)
+
+
+@pytest.mark.usefixtures("_busy_machine")
+def test_slow_unit_tests_and_those_of_the_runner_pass(future, tmp_path):
+    source, environment = install(tmp_path, "3.13")
+    without_history = "ARGS=--ignore=tests/compatibility/test_older_brokers.py"
+    source_archive.make(source, "test-slow", without_history, env=environment | future)
+    source_archive.make(source, "e2e-processes", RUNNER_TESTS, env=environment | future)

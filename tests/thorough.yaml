@@ -1,0 +1,255 @@
+# The parts of `make thorough`. Run one with `make thorough PART=NAME`, and list them with `make parts`.
+#
+# `run` holds shell commands, which run in order from the repository's root and continue after a failure.
+# ANVILMQ_TEST_THOROUGH is 1 unless a command sets it, so that marked tests run and random tests are twice as long.
+# `needs` names what a part cannot install itself. Keep each part under an hour on two cores.
+
+unit:
+  tests: The unit tests, with longer random tests
+  run:
+    - make -k test test-slow
+
+processes:
+  tests: Real processes, the manual, released data, disks and the dashboard
+  needs: [the Git history, micromamba, Node.js, Go, a C compiler, Chromium, nginx]
+  run:
+    - make -k e2e-processes e2e-docs e2e-data e2e-disk e2e-go e2e-dashboard e2e-s3 e2e-monitoring
+
+behaviour:
+  tests: The examples and SDK tests of every release
+  needs: [the Git history]
+  run:
+    - make e2e-behaviour RELEASE=all
+
+simulation:
+  tests: 5,000 histories that mix every feature of the broker
+  needs: [micromamba]
+  run:
+    - make simulation
+
+soak:
+  tests: Exact delivery and resource use over 20 minutes
+  run:
+    - make soak
+
+libsql:
+  tests: Conformance, crashes, power cuts and backups on the image's libSQL library
+  needs: [Rust, a C compiler]
+  run:
+    - make test-libsql
+
+postgres:
+  tests: The whole store on PostgreSQL 18, and failover
+  needs: [root, micromamba]
+  run:
+    - make -k e2e-postgres e2e-failover
+
+older-postgres:
+  tests: The sample that CI runs, on PostgreSQL 16 and 17
+  needs: [micromamba]
+  run:
+    - ANVILMQ_TEST_THOROUGH=0 ANVILMQ_TEST_POSTGRES_VERSION=16 make e2e-postgres
+    - ANVILMQ_TEST_THOROUGH=0 ANVILMQ_TEST_POSTGRES_VERSION=17 make e2e-postgres
+
+extras:
+  tests: Each extra with its oldest and newest dependencies, and the outbox on MySQL
+  needs: [micromamba]
+  run:
+    - make extras
+    - $BIN/uv pip install --quiet --python=$BIN/python --no-deps --target=build/mysql-packages pymysql==1.1.2
+    - $BIN/python -m tests.support.mysql
+    - >-
+      ANVILMQ_TEST_OUTBOX=mysql PYTHONPATH=build/mysql-packages
+      make unit JOBS=0 ARGS="tests/unit/sdk/test_outbox.py tests/e2e/mysql"
+
+http-api:
+  tests: The HTTP API with Schemathesis, curl, wget and Java
+  needs: [wget, a JDK]
+  run:
+    - $BIN/uv venv --quiet --allow-existing --python=$BIN/python build/schemathesis
+    - $BIN/uv pip install --quiet --python=build/schemathesis/bin/python 'schemathesis==4.*'
+    - SCHEMATHESIS="$PWD/build/schemathesis/bin/schemathesis" make unit JOBS=0 ARGS=tests/e2e/openapi
+    - $BIN/uv pip install --quiet --python=$BIN/python --target=build/uvicorn-standard 'uvicorn[standard]'
+    - >-
+      PYTHONPATH="$PWD/build/uvicorn-standard"
+      make unit JOBS=0 ARGS="tests/e2e/openapi/test_clients.py tests/unit/dashboard/test_api.py"
+
+durable-peers:
+  tests: The same workflows on Temporal, DBOS and AnvilMQ
+  needs: [micromamba]
+  run:
+    - >-
+      $BIN/uv pip install --quiet --python=$BIN/python --no-deps --target=build/temporal-packages
+      temporalio==1.38.0 nexus-rpc==1.6.0
+    - PYTHONPATH=build/temporal-packages make unit JOBS=0 ARGS=tests/e2e/temporal
+    - $BIN/python -m tests.support.postgres
+    - make unit JOBS=0 ARGS=tests/e2e/dbos
+
+node:
+  tests: Migrated Node.js applications, and 300 new random programs beside BullMQ
+  needs: [the Git history, Node.js, micromamba]
+  run:
+    - make e2e-node
+    - DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=$RANDOM make e2e-node ARGS="-k 'both_sides and bullmq-programs'"
+
+celery-versions:
+  tests: The scenarios that CI runs, on each older supported version of Celery
+  needs: [the Git history, micromamba]
+  run:
+    - ANVILMQ_TEST_THOROUGH=0 ANVILMQ_TEST_CELERY=5.3.0 make e2e-celery
+    - ANVILMQ_TEST_THOROUGH=0 ANVILMQ_TEST_CELERY=5.4.0 make e2e-celery
+    - ANVILMQ_TEST_THOROUGH=0 ANVILMQ_TEST_CELERY=5.5.3 make e2e-celery
+    - ANVILMQ_TEST_THOROUGH=0 ANVILMQ_TEST_CELERY=5.6.3 make e2e-celery
+
+celery-faults:
+  tests: Celery's tasks across long outages, 60 kills and 50 restarts
+  needs: [the Git history, micromamba]
+  run:
+    - ANVILMQ_TEST_LEASE=30 ANVILMQ_TEST_KILLS=60 make e2e-celery ARGS="--ignore=tests/e2e/celery/test_restarts.py"
+    - make e2e-celery ARGS="--numprocesses=0 tests/e2e/celery/test_restarts.py"
+
+campaign:
+  tests: 60 random histories of the operator and the runner
+  needs: [the Git history, micromamba]
+  run:
+    - make cluster-campaign
+
+images:
+  tests: The image, and its push to a registry
+  needs: [a container engine]
+  run:
+    - make e2e-images
+
+operator:
+  tests: The operator's reconciliation and failures, on kind
+  needs: &cluster [the Git history, a rootful container engine, micromamba]
+  run:
+    - make e2e-cluster ARGS="tests/e2e/kubernetes/operator_ tests/e2e/kubernetes/api"
+
+deployments:
+  tests: Schedules, flows, pools, backups and the tutorials with the deployed chart, on kind
+  needs: *cluster
+  run:
+    - >-
+      $BIN/uv pip install --quiet --python=$BIN/python --python-version=3.13 --target=build/celery-packages
+      celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
+    - $BIN/python -m tests.support.alertmanager
+    - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/test_*.py)"
+
+pipelines:
+  tests: Pipelines of pods under faults and limits, and the guide for Argo Workflows, on kind
+  needs: *cluster
+  run:
+    - $BIN/python -m tests.support.seaweedfs
+    - make e2e-cluster ARGS=tests/e2e/kubernetes/pipelines
+
+cronjobs:
+  tests: CronJobs beside their imports under every fault, and crowded and quiet namespaces, on kind
+  needs: *cluster
+  run:
+    - ANVILMQ_TEST_CAUSE_SECONDS=60 make e2e-cluster ARGS=tests/e2e/kubernetes/cronjobs
+
+argocd:
+  tests: Syncs, releases, actions and the switch from CronJobs with Argo CD, on kind
+  needs: *cluster
+  run:
+    - make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
+
+nodes:
+  tests: Killed, cut-off and drained nodes, on kind with two workers
+  needs: *cluster
+  run:
+    - CLUSTER_WORKERS=2 make e2e-cluster ARGS="-s tests/e2e/kubernetes/nodes"
+
+upgrades:
+  tests: Paced upgrades, their undo, and brokers that stay on an earlier release, on kind
+  needs: *cluster
+  run:
+    - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{paced,undo}.py)"
+    - >-
+      ANVILMQ_TEST_RELEASE=69ed2db9
+      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_7}.py)"
+    - >-
+      ANVILMQ_TEST_RELEASE=63bc88ad
+      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_6}.py)"
+    - >-
+      ANVILMQ_TEST_RELEASE=0bd1a236
+      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_5}.py)"
+
+earlier-upgrades:
+  tests: A chart upgrade under load from each earlier release, on kind
+  needs: *cluster
+  run:
+    - ANVILMQ_TEST_RELEASE=0c682d2 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
+    - ANVILMQ_TEST_RELEASE=88a466e make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
+    - >-
+      ANVILMQ_TEST_RELEASE=b93a2b5
+      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{upgrade,import_upgrade}.py)"
+    - ANVILMQ_TEST_RELEASE=a7a97acc make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
+    - ANVILMQ_TEST_RELEASE=0bd1a236 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
+    - ANVILMQ_TEST_RELEASE=63bc88ad make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
+
+local-oracle:
+  tests: The examples and 50 generated pods on kind, Podman and Docker
+  needs: *cluster
+  run:
+    # Docker is installed first, because the cluster's network may have no external route.
+    - $BIN/python -m tools.cluster with-docker true
+    - make e2e-cluster ARGS="--numprocesses=0 tests/e2e/kubernetes/local_runs"
+
+docker:
+  tests: The image and local runs on your Docker engine, or on Debian 13's
+  needs: [Docker or root on Debian]
+  run:
+    # A private engine has no route to PyPI, which the arm64 test needs, or to crates.io, which libSQL needs.
+    - >-
+      $BIN/python -m tools.cluster with-docker
+      $BIN/pytest tests/e2e/images tests/e2e/local -k "not arm64_wheel and not libsql_library"
+
+release:
+  tests: The release artifacts, and their installation on kind
+  needs: [root, a rootful container engine, micromamba, Node.js, Rust]
+  run:
+    - make release
+    - make release-cluster
+
+ordinary-user:
+  tests: The README's two commands from a source archive, without root, in another locale
+  needs: [root on Debian, micromamba]
+  run:
+    - make unit JOBS=0 ARGS=tests/e2e/platforms/test_ordinary_user.py
+
+busy-future:
+  tests: The unit tests on Python 3.11 and 3.14, beside four busy processes and five years ahead
+  needs: [Debian, micromamba]
+  run:
+    - make unit JOBS=0 ARGS=tests/e2e/platforms/test_busy_future.py
+
+arm64:
+  tests: A broker and a worker on Linux arm64, under QEMU
+  needs: [root on Debian]
+  run:
+    - make unit JOBS=0 ARGS=tests/e2e/platforms/test_arm64.py
+
+newest-docker:
+  tests: Local runs on Debian unstable's Docker, with the containerd image store
+  needs: [root on Debian]
+  run:
+    - $BIN/python -m tools.cluster with-newest-docker $BIN/pytest tests/e2e/local
+
+rootless-podman:
+  tests: Local runs on Debian unstable's Podman, as a service without root
+  needs: [root on Debian]
+  run:
+    # This engine has no network, and its user cannot reach the directories that the tests mount.
+    - >-
+      $BIN/python -m tools.cluster with-rootless-podman
+      $BIN/pytest tests/e2e/local -k "not a_claim_is_a_local_directory and not beside_a_sidecar"
+
+helm-3:
+  tests: The chart's installation, values and upgrade with the oldest supported Helm, on kind
+  needs: *cluster
+  run:
+    - >-
+      CLUSTER_HELM=3.14.4 make e2e-cluster
+      ARGS="$(echo tests/e2e/kubernetes/{api/test_chart,operator_/test_helm,upgrades/test_upgrade}.py)"
