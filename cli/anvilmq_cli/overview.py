@@ -17,12 +17,14 @@ _SECTIONS: Final = {
         "dashboard",
         "doctor",
     ),
-    "Run a broker or workers": ("try", "dev", "worker", "outbox"),
+    "Develop on this machine": ("try", "dev"),
+    "Run workers": ("worker", "outbox"),
     "Bring in existing work": ("import", "load"),
     "Control order and duplicates": ("group", "receipt", "dedup"),
     "Operate the broker": ("events", "admin", "version"),
 }
 """Only the kubectl plugin has `status`, and it lacks `try`."""
+_TRY_EXAMPLE: Final = "Example: anvilmq try import.yaml -p day=2030-01-31"
 
 
 class Overview(TyperGroup):
@@ -40,6 +42,9 @@ class Overview(TyperGroup):
                         for name, command in commands.items()
                     ]
                 )
+                if "try" in commands:
+                    formatter.write_paragraph()
+                    formatter.write_text(_TRY_EXAMPLE)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Omit the flat list that would follow the options."""

@@ -6,6 +6,7 @@ returns an exit code, or None for success.
 
 from __future__ import annotations
 
+import functools
 import inspect
 from collections.abc import Awaitable, Callable, Container
 from typing import Annotated, Any, Final, get_args, get_type_hints
@@ -256,9 +257,9 @@ def run_command(
 
     terminal = environment.terminal
     try:
-        code = _run(
-            command, _cli(environment, shared), job_ids.resolve(values, environment.find_flow)
-        )
+        cli = _cli(environment, shared)
+        find_flow = environment.find_flow or functools.partial(_find_dev_flow, cli)
+        code = _run(command, cli, job_ids.resolve(values, find_flow))
     except exits.UsageError as problem:
         terminal.error(f"error: {problem}")
         return exits.USAGE
@@ -270,6 +271,14 @@ def run_command(
         terminal.error(terminal.with_program(f"error: {explanation or describe_error(error)}"))
         return exits.for_error(error)
     return code or exits.SUCCESS
+
+
+def _find_dev_flow(cli: Cli, name: str) -> str:
+    import asyncio
+
+    from anvilmq_cli.calls import dev_runs
+
+    return asyncio.run(dev_runs.find_flow(cli, name))
 
 
 def _cli(environment: Environment, shared: dict[str, Any]) -> Cli:

@@ -32,9 +32,12 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.types_pb2 import FlowNode
 
 FlowId = Annotated[
-    str, argument("ID", "ID of the flow or of any job in it. In kubectl, also a FlowRun's name.")
+    str,
+    argument(
+        "ID", "ID of the flow or of any job in it. In kubectl and dev, also a FlowRun's name."
+    ),
 ]
-RootId = Annotated[str, argument("ID", "Flow ID. In kubectl, also a FlowRun's name.")]
+RootId = Annotated[str, argument("ID", "Flow ID. In kubectl and dev, also a FlowRun's name.")]
 Depth = Annotated[
     int | None, option("--depth N", "Number of levels to show. Defaults to 10.", min=1)
 ]

@@ -16,6 +16,11 @@ def canonical(text: str) -> str:
     return text.upper() if _ID.fullmatch(text) else text
 
 
+def dev_run_key(name: str) -> str:
+    """Return the run key with which `anvilmq dev` starts a FlowRun, and by which it is found."""
+    return f"flowrun/{name}"
+
+
 def resolve(values: dict[str, Any], find_flow: Callable[[str], str] | None) -> dict[str, Any]:
     """Return a command's arguments with canonical IDs. `find_flow` returns the flow ID of a FlowRun."""
 

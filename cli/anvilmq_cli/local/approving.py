@@ -8,7 +8,8 @@ from collections.abc import Sequence
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq.local import stubs
+from anvilmq.local import patterns, stubs
+from anvilmq.local.patterns import Coverage
 from anvilmq.local.steps import Step
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.output.terminal import Terminal
@@ -36,10 +37,10 @@ class Approver:
         self._check_patterns("--reject", rejected)
         self._check_can_decide()
 
-    def _check_patterns(self, flag: str, patterns: list[str]) -> None:
+    def _check_patterns(self, flag: str, given: list[str]) -> None:
         """Raise UsageError if one of an option's patterns matches no approval step."""
-        for pattern in patterns:
-            if not any(stubs.may_match(pattern, step) for step in self._steps):
+        for pattern in given:
+            if not any(patterns.coverage(pattern, step.names.paths) for step in self._steps):
                 raise UsageError(
                     flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}"
                 )
@@ -47,9 +48,9 @@ class Approver:
     def _check_can_decide(self) -> None:
         """Raise an error if no option decides an approval, and there is no terminal to ask on."""
         for step in self._steps:
-            # An option can match the step's path, or `item_path`, which also has loop indexes.
             is_decided = any(
-                self._decision_for(path) is not None for path in (step.path, step.item_path)
+                patterns.coverage(pattern, step.names.paths) is Coverage.ALL
+                for pattern in (*self._approved, *self._rejected)
             )
             if not is_decided and not self._terminal.stdin.isatty():
                 remedy = f"add --approve {step.path} or --reject {step.path}"
@@ -59,10 +60,10 @@ class Approver:
 
     def _decision_for(self, path: str) -> bool | None:
         """Return False if --reject matches a step, or else True if --approve does, or None if neither does."""
-        names = (path, stubs.without_indexes(path))
-        if any(stubs.matches(pattern, *names) for pattern in self._rejected):
+        names = (path, patterns.without_indexes(path))
+        if any(patterns.matches(pattern, names) for pattern in self._rejected):
             return False
-        if any(stubs.matches(pattern, *names) for pattern in self._approved):
+        if any(patterns.matches(pattern, names) for pattern in self._approved):
             return True
         return None
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
+import shlex
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -16,12 +17,14 @@ from anvilmq.admin import Admin
 from anvilmq.app import Anvil
 from anvilmq.local import applying, routing, steps
 from anvilmq.local.runner import Runner
+from anvilmq.local.stubs import join_paths
 from anvilmq.manifests.resources import FLOW_RUN, JOB_SCHEDULER
 from anvilmq_cli import exits
 from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_cli.context import Cli
+from anvilmq_cli.input import job_ids
 from anvilmq_cli.local import plan as plans
-from anvilmq_cli.local import session
+from anvilmq_cli.local import selection, session, stub_notes, wrapping
 from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_cli.local.reporting import StepPrinter
 from anvilmq_proto.v1.job_service_pb2 import CancelJobsRequest, JobFilter
@@ -64,11 +67,11 @@ class DevManifests:
         with plans.as_usage_error():
             bundle = plans.read(paths, cli.terminal)
             all_steps = steps.list_all(bundle)
-            self._plan = plans.build(bundle, all_steps, flags)
+            self._plan = plans.build(bundle, all_steps, flags, runs_any_template=True)
         # A worker step is one that the user's own worker runs, rather than a pod or an HTTP
         # request. Find the worker steps whose results --stub fakes.
         self._stubbed_worker_steps = [
-            step for step in self._plan.worker_steps if self._plan.stubs.matches_all_jobs(step)
+            step for step in self._plan.worker_steps if self._plan.stubs.matches_any_job(step)
         ]
         if has_app and self._stubbed_worker_steps:
             path = self._stubbed_worker_steps[0].path
@@ -104,17 +107,31 @@ class DevManifests:
             with plans.as_usage_error():
                 await self._apply(admin, state, state_path)
             app = await stack.enter_async_context(Anvil(address))
-            runner = Runner(
-                app, plan.bundle, plan.stubs, cli.clock, StepPrinter(cli.terminal, plan), node
-            )
+            printer = StepPrinter(cli, plan)
+            await stack.enter_async_context(printer.showing_backoffs(admin))
+            runner = Runner(app, plan.bundle, plan.stubs, cli.clock, printer, node)
             # The runner is a worker that takes the jobs of pods, HTTP requests and stubbed steps.
             handlers = routing.runner_jobs(plan.handlers, self._stubbed_worker_steps, app=None)
-            await stack.enter_async_context(session.serving(app, runner, handlers))
+            self._print_notes()
+            serving = session.serving(app, runner, handlers, plan.flags["parallel"])
+            await stack.enter_async_context(serving)
             if node is not None:
                 sweeper = asyncio.create_task(self._sweep_workspaces(node))
                 stack.callback(sweeper.cancel)
-            self._print_notes()
             yield
+
+    def suggested_command(self) -> str | None:
+        """Return the arguments of a command that runs one of the manifests, if any can be run."""
+        bundle = self._plan.bundle
+        templates = selection.outermost_templates(bundle)
+        if templates:
+            words = ["flow", "run", templates[0].name]
+            for parameter in templates[0].spec.get("params", ()):
+                if "default" not in parameter:
+                    words += ["-p", f"{parameter['name']}=VALUE"]
+            return shlex.join(words)
+        schedulers = bundle.of(JOB_SCHEDULER)
+        return f"schedule run {schedulers[0].name}" if schedulers else None
 
     async def _apply(self, admin: Admin, state: _State, state_path: Path) -> None:
         """Store the manifests' definitions and schedulers in the broker, and start new FlowRuns."""
@@ -146,7 +163,9 @@ class DevManifests:
         """Start each FlowRun that `state` does not list yet, and save it there as started."""
         for run in self._plan.bundle.of(FLOW_RUN):
             if run.name not in state.runs:
-                flow_id = await applying.start_run(admin, run, run_key=run.name)
+                flow_id = await applying.start_run(
+                    admin, run, run_key=job_ids.dev_run_key(run.name)
+                )
                 state.runs.append(run.name)
                 _save(state_path, state)
                 self._cli.terminal.note(f"started FlowRun {run.name} as flow {flow_id}")
@@ -184,6 +203,8 @@ class DevManifests:
             [*plan.bundle.of(JOB_SCHEDULER), *(step.resource for step in plan.steps)],
             terminal,
         )
+        stub_notes.print_before_run(plan, terminal)
+        self._warn_of_shared_jobs()
         if plan.bundle.of(JOB_SCHEDULER) and not self._fires_schedules:
             terminal.note(
                 "schedules are suspended; start one with `anvilmq schedule run NAME`, or add --schedules"
@@ -198,6 +219,21 @@ class DevManifests:
         if queues and not self._has_app:
             terminal.error(
                 f"warning: these queues need a worker of your own, or --app: {', '.join(sorted(queues))}"
+            )
+
+    def _warn_of_shared_jobs(self) -> None:
+        """Warn if a stub takes a worker's jobs away from it, but cannot run all of them."""
+        targets = {step.target for step in self._stubbed_worker_steps}
+        unserved = [
+            step
+            for step in self._plan.worker_steps
+            if step.target in targets and not self._plan.stubs.matches_all_jobs(step)
+        ]
+        if unserved:
+            wrapping.warn(
+                self._cli.terminal,
+                "a stub replaces a worker for all the jobs with one queue and name, so these "
+                f"steps fail without a stub of their own: {join_paths(unserved)}",
             )
 
 

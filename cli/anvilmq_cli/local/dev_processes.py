@@ -86,7 +86,7 @@ class DevBroker:
                             self._address, self._cli.terminal.note, dashboard_port
                         )
                         dashboard_url = await stack.enter_async_context(serving)
-                    self._print(directory, dashboard_url)
+                    self._print(directory, dashboard_url, manifests)
                     return await (
                         self._serve_with_reload(broker) if self._reload else self._serve(broker)
                     )
@@ -200,7 +200,7 @@ class DevBroker:
             for future in (task, *others):
                 future.cancel()
 
-    def _print(self, directory: str, dashboard_url: str) -> None:
+    def _print(self, directory: str, dashboard_url: str, manifests: DevManifests | None) -> None:
         lifetime = "persistent" if self._data is not None else "deleted on exit"
         self._cli.terminal.out(f"broker    {self._address}")
         self._cli.terminal.out(f"metrics   http://{HOST}:{self._http_port}/metrics")
@@ -208,8 +208,10 @@ class DevBroker:
         if dashboard_url:
             self._cli.terminal.out(f"dashboard {dashboard_url}")
         self._cli.terminal.flush()
+        suggestion = None if manifests is None else manifests.suggested_command()
         self._cli.terminal.note(
-            f"Press Ctrl-C to stop. In another shell, try: anvilmq --url {self._address} add demo hello"
+            "Press Ctrl-C to stop. In another shell, try:\n"
+            f"  anvilmq --url {self._address} {suggestion or 'add demo hello'}"
         )
 
     def _exit_code(self, name: str, process: Process) -> int:

@@ -72,3 +72,12 @@ class LocalFlags(TypedDict):
     show_pods: Annotated[
         bool, option("--show-pods", "Print each pod before it runs, without the values of Secrets.")
     ]
+    parallel: Annotated[
+        int | None,
+        option(
+            "--parallel N",
+            "Run at most this many pods and requests at once. Defaults to 100.",
+            min=1,
+            max=1_000,
+        ),
+    ]

@@ -87,7 +87,9 @@ def read(paths: Iterable[str], terminal: Terminal) -> Bundle:
     return bundle
 
 
-def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
+def build(
+    bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags, *, runs_any_template: bool = False
+) -> Plan:
     """Return the plan for the `runnable` steps, after checking that they can run on this machine.
 
     A handler is the pod or HTTP request that runs a step's job. A stub, from --stub or --fail,
@@ -98,7 +100,7 @@ def build(bundle: Bundle, runnable: Sequence[Step], flags: LocalFlags) -> Plan:
         for job in bundle.jobs():
             job["maxAttempts"] = 1
     handlers = steps.handlers(bundle)  # By target, which is a queue and a job name.
-    stubs = _stubs(flags, runnable)
+    stubs = _stubs(flags, runnable, runs_any_template=runs_any_template)
     used_handlers = {
         step.target: handlers[step.target] for step in runnable if step.target in handlers
     }
@@ -162,7 +164,7 @@ def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal
         )
 
 
-def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
+def _stubs(flags: LocalFlags, runnable: Sequence[Step], *, runs_any_template: bool) -> Stubs:
     """Build the stubs from --stub and --fail. Raises UsageError if a result is not JSON or a pattern matches no job."""
     listed = []
     for pattern, text in values.pairs("--stub", flags["stub"]).items():
@@ -178,7 +180,7 @@ def _stubs(flags: LocalFlags, runnable: Sequence[Step]) -> Stubs:
         ("--fail", Stub(pattern, error="failed because of --fail"))
         for pattern in flags["fail"] or ()
     ]
-    stubs = Stubs()
+    stubs = Stubs(runs_any_template=runs_any_template)
     for flag, stub in listed:
         try:
             stubs.add(stub, runnable)

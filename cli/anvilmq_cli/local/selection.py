@@ -20,6 +20,12 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
     exactly one candidate. A template that is nested in another is not a candidate.
     """
     runnable = [resource for kind in _KINDS for resource in bundle.of(kind)]
+    if not runnable and bundle.skipped["CronJob"]:
+        raise UsageError(
+            "",
+            "a CronJob must first become a JobScheduler; run: "
+            "anvilmq import cronjobs < FILE | anvilmq try -",
+        )
     if not runnable:
         raise UsageError(
             "",
@@ -35,7 +41,7 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
     preferred_kind = runnable[0].kind  # `_KINDS`, and so `runnable`, is in order of preference.
     candidates = bundle.of(preferred_kind)
     if preferred_kind == FLOW_TEMPLATE:
-        candidates = _outermost_templates(bundle, candidates)
+        candidates = outermost_templates(bundle)
     if len(candidates) > 1:
         raise UsageError(
             "",
@@ -44,8 +50,9 @@ def choose(bundle: Bundle, name: str | None) -> Resource:
     return candidates[0]
 
 
-def _outermost_templates(bundle: Bundle, templates: list[Resource]) -> list[Resource]:
+def outermost_templates(bundle: Bundle) -> list[Resource]:
     """Return the templates that no other one nests, or all of them if a cycle leaves none."""
+    templates = bundle.of(FLOW_TEMPLATE)
     nested_names = {
         inner.name for outer in templates for inner in steps.nested_templates(bundle, outer)
     }

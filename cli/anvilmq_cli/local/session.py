@@ -12,7 +12,7 @@ from anvilmq.app import Anvil
 from anvilmq.local import routing
 from anvilmq.local.runner import Runner
 from anvilmq.local.steps import DefinedHandler, Target
-from anvilmq.worker import Worker
+from anvilmq.worker import MAX_QUEUES, Worker
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.local.plan import Plan
@@ -58,12 +58,16 @@ async def open_node(
 
 @contextlib.asynccontextmanager
 async def serving(
-    app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]
+    app: Anvil,
+    runner: Runner,
+    handlers: Mapping[Target, DefinedHandler | None],
+    parallel: int | None,
 ) -> AsyncIterator[None]:
     """During the block, run a worker that passes jobs to the local runner.
 
     `handlers` has the pod or HTTP handler for each queue and job name that the worker takes, or
     None if only a stub runs that job. Jobs that outlast the block are returned to their queues.
+    `parallel` limits the jobs that run at once.
     """
     if not handlers:
         yield
@@ -74,7 +78,11 @@ async def serving(
         lambda record: not _is_about_runner_job(record, handlers)
     )
     routing.define_handlers(app, runner, handlers)
-    worker = Worker(app, pools=routing.pools(app, routing.CONCURRENCY), prefetch=0, name="local")
+    pools = routing.pools(app, parallel or routing.CONCURRENCY)
+    if parallel is not None and len(pools) > 1:
+        problem = f"cannot limit more than {MAX_QUEUES} queues together"
+        raise exits.UsageError("--parallel", f"{problem}; load fewer templates")
+    worker = Worker(app, pools=pools, prefetch=0, name="local")
     await worker.start()
     try:
         yield

@@ -66,10 +66,10 @@ async def try_manifests(
         raise exits.CommandExit(
             exits.FAILED, f"error: the broker is not installed; run: {install_command('local')}"
         )
-    from anvilmq_cli.local import plan, trying
+    from anvilmq_cli.local import plan, starting, trying
 
     at_ms = times.timestamp_ms("--at", at) if at else None
-    request = trying.Request(paths, name, param, params, at_ms, app, approve or [], reject or [])
+    request = starting.Request(paths, name, param, params, at_ms, app, approve or [], reject or [])
     # Only the result goes to stdout, whatever the app's handlers print.
     with plan.as_usage_error(), contextlib.redirect_stdout(cli.terminal.stderr):
         return await trying.run(cli, request, flags)

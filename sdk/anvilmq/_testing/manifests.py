@@ -13,7 +13,8 @@ from anvilmq._worker.execution import Observer
 from anvilmq.admin import Admin
 from anvilmq.app import Anvil
 from anvilmq.local import applying, bundle, preflight, routing, steps
-from anvilmq.local.runner import Listener, Runner
+from anvilmq.local.attempts import Listener
+from anvilmq.local.runner import Runner
 from anvilmq.local.stubs import Stub, Stubs
 from anvilmq.manifests import admission
 from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER
@@ -45,7 +46,7 @@ class StubbedManifests(Listener):
         self._bundle = bundle.load(map(Path, listed))
         self._handlers = steps.handlers(self._bundle)
         self._steps = steps.list_all(self._bundle)
-        self._stubs = Stubs()
+        self._stubs = Stubs(runs_any_template=True)
         self._test_mistakes: list[Exception] = []
         for defined in self._handlers.values():
             preflight.check_renders(defined)
@@ -110,6 +111,9 @@ class StubbedManifests(Listener):
     def add_stub(self, stub: Stub) -> None:
         """Add a stub. Raises ValueError if it matches no step."""
         self._stubs.add(stub, self._steps)
+        warning = self._stubs.template_name_warning(stub, self._steps)
+        if warning is not None:
+            warnings.warn(warning, stacklevel=3)
 
     def cannot_run(self, error: Exception) -> None:
         """Record a mistake in the test, such as a step without a stub, for `raise_mistake` to raise later."""

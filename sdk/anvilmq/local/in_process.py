@@ -4,15 +4,28 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator
+from typing import Final
 
 from anvilmq._producer.client import Client
-from anvilmq._transport import settings
+from anvilmq._transport import Method, Req, Resp, settings
 from anvilmq._transport.clock import SystemClock
 from anvilmq._transport.iothread import InlineIo
 from anvilmq._transport.loopback import Loopback
 from anvilmq.admin import Admin
 from anvilmq.app import Anvil
 from anvilmq.worker import Worker
+
+_CALL_TIMEOUT_S: Final = 30 * 86_400
+
+
+class _PatientLoopback(Loopback):
+    """Lets no call time out.
+
+    Within one process, a call is late only because the whole process was paused, as at a breakpoint.
+    """
+
+    async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+        return await super().unary(method, request, timeout_s=_CALL_TIMEOUT_S)
 
 
 class Broker:
@@ -51,7 +64,7 @@ async def broker() -> AsyncIterator[Broker]:
     server = inproc.in_real_time()
     await server.start()
     try:
-        started = Broker(Loopback(server))
+        started = Broker(_PatientLoopback(server))
         yield started
         await started.client.close()
     finally:

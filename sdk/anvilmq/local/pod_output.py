@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -22,9 +23,10 @@ _FALLBACK_BYTES: Final = 2 << 10
 
 
 class ContainerLog:
-    """Copies one container's output to the job's log, and remembers its end."""
+    """Copies one container's output to `echo` and the job's log, and remembers its end."""
 
-    def __init__(self, writer: output.LogWriter, prefix: str) -> None:
+    def __init__(self, writer: output.LogWriter, echo: Callable[[str], None], prefix: str) -> None:
+        self._echo = echo
         self.last_line: bytes | None = None
         self._writer = writer
         self._prefix = prefix.encode()
@@ -65,24 +67,46 @@ class ContainerLog:
         self.last_line = lines[-1]
         self._recent_line_lengths.extend(map(len, lines))
         self._tail.extend(line[-_FALLBACK_BYTES:] for line in lines)
+        for line in lines:
+            text = (self._prefix + line).decode(errors="replace").removesuffix("\r")
+            is_cut = len(line) > MAX_RESULT_BYTES
+            self._echo(f"{text} [the rest of this line was omitted]" if is_cut else text)
         self._writer.write(self._prefix + line[:MAX_LINE_BYTES] for line in lines)
 
 
 class PodOutput:
-    """The logs and the terminated states of one pod's containers."""
+    """The logs and the terminated states of one pod's containers.
 
-    def __init__(self, pod: dict[str, Any], job: Job, notes: Notes) -> None:
+    Args:
+        writer: Stores the lines, but drops some of a large burst.
+        echo: Receives every line.
+    """
+
+    def __init__(
+        self,
+        pod: dict[str, Any],
+        job: Job,
+        notes: Notes,
+        writer: output.LogWriter,
+        echo: Callable[[str], None],
+    ) -> None:
         self.pod = pod
         self.notes = notes
+        self.job_id = job.id
         self._job = job
-        self._writer = output.LogWriter(job)
+        self._writer = writer
         self._statuses: list[dict[str, Any]] = []
         containers = [*pod["spec"].get("initContainers", ()), *pod["spec"]["containers"]]
         self.logs: dict[str, ContainerLog] = {}
         for container in containers:
             name = container["name"]
             line_prefix = f"[{name}] " if len(containers) > 1 else ""
-            self.logs[name] = ContainerLog(self._writer, line_prefix)
+            self.logs[name] = ContainerLog(writer, echo, line_prefix)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a container has exited with an error."""
+        return any(status["state"]["terminated"]["exitCode"] for status in self._statuses)
 
     def terminated(self, container: str, exit_code: int, message: bytes, reason: str = "") -> None:
         """Record the end of a container. Its message is cut as the kubelet cuts it."""
@@ -106,13 +130,12 @@ class PodOutput:
         line of its log. If that is unusable, the job still succeeds, and its result is marked as
         unavailable.
         """
-        has_failed = any(status["state"]["terminated"]["exitCode"] for status in self._statuses)
         status = {
-            "phase": "Failed" if has_failed else "Succeeded",
+            "phase": "Failed" if self.has_failed else "Succeeded",
             "containerStatuses": self._statuses,
         }
         pod = {**self.pod, "status": status}
-        if has_failed:
+        if self.has_failed:
             # If the container left no termination message, the error quotes the last log line.
             raise pod_status.failure([pod]).as_error(handler, self._writer.last_line)
         container = pod_status.main_containers(pod)[0]

@@ -1,37 +1,33 @@
-"""Runs the jobs of pod and HTTP handlers with a stub, a container engine or a real request."""
+"""Runs the jobs of pod and HTTP handlers in a container engine or as real requests."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import functools
-import itertools
 import uuid
-from collections.abc import Awaitable, Callable, Hashable, Mapping
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
-
-import msgspec
 
 from anvilmq.app import Anvil
 from anvilmq.context import Job
-from anvilmq.local import http_steps, kubelet
+from anvilmq.local import http_steps, kubelet, step_names
+from anvilmq.local.attempts import Attempt, Listener, fetch_lineage, report_fatal
 from anvilmq.local.bundle import Bundle
 from anvilmq.local.pod_output import PodOutput
+from anvilmq.local.simulation import Simulator
 from anvilmq.local.steps import DefinedHandler
-from anvilmq.local.stubs import Stub, StubCall, StubFailed, Stubs
-from anvilmq.manifests import pod_references
+from anvilmq.local.stubs import Stubs
 from anvilmq.manifests.resources import FLOW_TEMPLATE, Malformed
-from anvilmq.outcomes import CannotRunLocally, HandlerFailed
-from anvilmq.pods import delivery, lineage, workspace, workspace_scope
+from anvilmq.outcomes import HandlerFailed
+from anvilmq.pods import delivery, workspace, workspace_scope
 from anvilmq.pods.attempt import JOB_NAME, AttemptId
 from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Http, Pool
-from anvilmq.pods.lineage import Lineage
 from anvilmq.pods.notes import Notes
-from anvilmq.runner.output import ResultBuffer
+from anvilmq.runner.output import LogWriter
 from anvilmq.tooling.connection import Clock
 from anvilmq_proto.v1 import types_pb2
-from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, GetFlowResponse
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
 
 _POD_SUFFIX: Final = "local"
@@ -59,29 +55,6 @@ class Containers(Protocol):
         """
 
 
-class Listener:
-    """Hooks that the runner calls during a run.
-
-    The CLI uses them to print progress. The test environment collects errors through `cannot_run`.
-    The default methods do nothing. A `step` argument is the step's path, such as `load.3.parse`.
-    """
-
-    def started(self, job: Job) -> None:
-        """Called when the runner receives an attempt of a job, before its pod, HTTP request or stub runs."""
-
-    def logged(self, step: str, line: str, level: str) -> None:
-        """Called with each line that a step writes to its job's log, and with a warning if its attempt is stopped."""
-
-    def rendered(self, step: str, pod: Mapping[str, Any]) -> None:
-        """Called with a step's final pod manifest, just before the pod or its stub runs."""
-
-    def failed(self, step: str, job: Job, error: HandlerFailed) -> None:
-        """Called when an attempt fails, just before the runner raises `error`. The job may still be retried."""
-
-    def cannot_run(self, error: Exception) -> None:
-        """Called when the run's setup is wrong, as with a missing stub or Secret, or when a stub's assertion fails."""
-
-
 class _EchoingJob(Job):
     """A job that also passes each line of its log to a function."""
 
@@ -97,14 +70,6 @@ class _EchoingJob(Job):
         self._echo(line, level)
 
 
-class _Attempt(NamedTuple):
-    job: Job
-    payload: bytes
-    path: str
-    nodes: Lineage
-    stub: Stub | None
-
-
 class Runner:
     """Runs attempts of jobs as local pods, HTTP requests or stubs. A stub is a fake that replaces a step.
 
@@ -113,6 +78,7 @@ class Runner:
         containers: The container engine, if there is one.
         is_test: Whether this runs in a test, which sends no real HTTP requests and so needs a stub
             for each.
+        allows_retries: If false, every failure is final, even if the job has attempts left.
     """
 
     def __init__(
@@ -125,6 +91,7 @@ class Runner:
         containers: Containers | None = None,
         *,
         is_test: bool = False,
+        allows_retries: bool = True,
     ) -> None:
         self._app = app
         self._bundle = bundle
@@ -133,6 +100,8 @@ class Runner:
         self._listener = listener
         self._containers = containers
         self._is_test = is_test
+        self._allows_retries = allows_retries
+        self._simulator = Simulator(bundle, clock, listener, is_test=is_test)
 
     async def run(self, defined: DefinedHandler | None, job: Job, payload: bytes) -> object:
         """Run one attempt of a job, and return its result.
@@ -142,96 +111,35 @@ class Runner:
         A failure is reported to the listener and raised as HandlerFailed. A problem with the local
         setup, such as a missing Secret (Unresolved), fails the whole run.
         """
-        self._listener.started(job)
-        nodes: Lineage = ()  # The path from the flow's root down to this job.
-        if job.flow_id:
-            nodes = await lineage.fetch(self._app, _read_uncached, job.flow_id, job.id)
-        path, path_without_indexes = _paths(job, nodes)
-        # From here on, each line of the job's log also goes to the listener.
-        job = _EchoingJob(job, functools.partial(self._listener.logged, path))
-        stub = self._stubs.find(path, path_without_indexes, job.name)
-        attempt = _Attempt(job, payload, path, nodes, stub)
+        nodes = await fetch_lineage(self._app, job)
+        names = step_names.of_job(job, nodes, self._bundle)
+        path = names.path
+        stub = self._stubs.find(names)
+        self._listener.started(names, job, stub)
+        echoing_job = _EchoingJob(job, functools.partial(self._listener.logged, path))
+        attempt = Attempt(echoing_job, payload, path, nodes, stub)
         try:
             if defined is None:
-                return await self._run_stub(
-                    attempt, self._require_stub(attempt), _build_stub_call(attempt)
-                )
-            if defined.handler.http is not None:
-                return await self._send(attempt, defined.handler.http)
-            return await self._run_pod(attempt, defined)
+                return await self._simulator.run_handler(attempt)
+            request = defined.handler.http
+            if request is None:
+                return await self._run_pod(attempt, defined, silent_job=job)
+            if stub is not None or self._is_test:
+                return await self._simulator.send(attempt, request)
+            return await self._send(attempt, request)
         except kubelet.Unresolved as error:
-            failure = self._report_fatal(RuntimeError(f"step {path} cannot run: {error}"))
+            failure = report_fatal(self._listener, RuntimeError(f"step {path} cannot run: {error}"))
         except HandlerFailed as error:
             failure = error
         except asyncio.CancelledError:
-            self._listener.logged(
-                path, f"attempt {job.attempt} was stopped ({job.cause})", "warning"
-            )
+            self._listener.stopped(path, job)
             raise
+        if not self._allows_retries:
+            failure.permanent = True
         self._listener.failed(path, job, failure)
         raise failure
 
-    def _report_fatal(self, error: Exception) -> HandlerFailed:
-        """Tell the listener of a mistake in the stubs or the manifests, and return the error for the caller to raise.
-
-        Such a mistake must fail the whole run. The returned error is therefore a CannotRunLocally,
-        which fails a flow even if the step is optional.
-        """
-        self._listener.cannot_run(error)
-        return CannotRunLocally(str(error), permanent=True)
-
-    def _require_stub(self, attempt: _Attempt) -> Stub:
-        """Return the attempt's stub, or fail the whole run if it has none."""
-        if attempt.stub is None:
-            remedy = (
-                f"call env.stub({attempt.path!r}) before it starts"
-                if self._is_test
-                else "add one with --stub"
-            )
-            raise self._report_fatal(RuntimeError(f"step {attempt.path} has no stub; {remedy}"))
-        return attempt.stub
-
-    async def _call_stub(self, stub: Stub, call: StubCall, timeout_s: int | None = None) -> object:
-        """Record a call, wait for the stub's simulated duration, and return its result.
-
-        Raises StubFailed, or TimeoutError if the duration exceeds the timeout. A failed assertion
-        in the stub's function fails the whole run.
-        """
-        stub.calls.append(call)
-        if timeout_s is not None and stub.duration_s > timeout_s:
-            await self._clock.sleep(timeout_s)
-            raise TimeoutError
-        await self._clock.sleep(stub.duration_s)
-        try:
-            return await stub._run(call)  # noqa: SLF001 - users only read a stub
-        except AssertionError as error:
-            raise self._report_fatal(error) from None
-
-    async def _run_stub(self, attempt: _Attempt, stub: Stub, call: StubCall) -> object:
-        """Return a stub's result. If the stub fails, raise HandlerFailed, so that the job is retried as usual."""
-        try:
-            return await self._call_stub(stub, call)
-        except StubFailed as error:
-            raise HandlerFailed(f"the stub of step {attempt.path} failed: {error}") from None
-
-    async def _send(self, attempt: _Attempt, request: Http) -> object:
-        """Send an HTTP step's request and return its result, or its stub's. In a test, a stub is required."""
-        if attempt.stub is not None or self._is_test:
-            return await self._send_to_stub(attempt, request)
-        return await self._send_over_network(attempt, request)
-
-    async def _send_to_stub(self, attempt: _Attempt, request: Http) -> object:
-        """Pass an HTTP step's request to its stub, and return the step's result."""
-        described = http_steps.describe(request, attempt.job, attempt.payload, self._bundle)
-        stub = self._require_stub(attempt)
-        call = _build_stub_call(attempt, request=described)
-        result = await self._run_stub(attempt, stub, call)
-        # Treat the stub's result as a response body, so that the same limits and decoding apply.
-        body = ResultBuffer()
-        body.feed(b"" if result is None else msgspec.json.encode(result))
-        return body.result(attempt.job)
-
-    async def _send_over_network(self, attempt: _Attempt, request: Http) -> object:
+    async def _send(self, attempt: Attempt, request: Http) -> object:
         """Send an HTTP step's real request, and return the step's result."""
         from anvilmq.runner.request import HttpHandler
 
@@ -250,11 +158,14 @@ class Runner:
             stack.push_async_callback(sender.close)
             return await sender.run(attempt.job, attempt.payload)
 
-    async def _run_pod(self, attempt: _Attempt, defined: DefinedHandler) -> object:
+    async def _run_pod(self, attempt: Attempt, defined: DefinedHandler, silent_job: Job) -> object:
         """Render the attempt's pod, run it in containers or as a stub, and return its result.
 
         The handler's activeDeadlineSeconds limits all the attempts together, counted from the first
         pod. A failure becomes permanent if the retry's backoff would end after that deadline.
+
+        `silent_job` writes to the job's log without telling the listener. The log drops lines from
+        a burst of output, so the listener gets the containers' lines directly.
         """
         job = attempt.job
         notes = Notes(job)  # Reports the attempt's progress and warnings to the broker.
@@ -264,13 +175,15 @@ class Runner:
         deadline.resume(stored)  # An earlier attempt may already have started the countdown.
         try:
             timeout_s = deadline.pod_timeout_s()
-            output = PodOutput(_render(attempt, defined, stored, notes, timeout_s), job, notes)
+            pod = _render(attempt, defined, stored, notes, timeout_s)
+            echo = functools.partial(self._listener.logged, attempt.path, level="info")
+            output = PodOutput(pod, job, notes, LogWriter(silent_job), echo)
             volume = await self._attach_workspace(attempt, defined.handler, output.pod)
             self._listener.rendered(attempt.path, output.pod)
             deadline.start()  # This does nothing if the countdown was resumed.
             try:
                 if attempt.stub is not None or self._containers is None:
-                    await self._simulate_pod(attempt, output, timeout_s)
+                    await self._simulator.run_pod(attempt, output, timeout_s)
                 else:
                     await self._containers.run(output, volume, timeout_s)
             except TimeoutError:
@@ -283,7 +196,7 @@ class Runner:
             raise
 
     async def _attach_workspace(
-        self, attempt: _Attempt, handler: Handler, pod: dict[str, Any]
+        self, attempt: Attempt, handler: Handler, pod: dict[str, Any]
     ) -> Workspace | None:
         """Add the run's workspace to the pod's spec in place and return it, or return None if the handler uses none."""
         if handler.workspace is None:
@@ -310,67 +223,9 @@ class Runner:
         template = self._bundle.find(FLOW_TEMPLATE, name)
         return None if template is None else {"metadata": {"name": name}, "spec": template.spec}
 
-    async def _simulate_pod(
-        self, attempt: _Attempt, output: PodOutput, timeout_s: int | None
-    ) -> None:
-        """Call the step's stub with the main container's variables and command, and record its outcome in `output`."""
-        stub = self._require_stub(attempt)
-        container = output.pod["spec"]["containers"][0]
-        variables = kubelet.variables(output.pod, container, self._bundle, is_stubbed=True)
-        words = [*container.get("command", ()), *container.get("args", ())]
-        command = [kubelet.expand(word, variables) for word in words]
-        call = _build_stub_call(attempt, env=variables, command=command, pod=output.pod)
-        try:
-            output.simulate_success(await self._call_stub(stub, call, timeout_s))
-        except StubFailed as error:
-            output.simulate_failure(str(error), stub.exit_code)
-        except TypeError as error:  # The stub's result does not fit the step's resultFrom format.
-            raise self._report_fatal(
-                TypeError(f"the stub of step {attempt.path} has an unusable result: {error}")
-            ) from None
-
-
-async def _read_uncached(
-    key: Hashable,  # noqa: ARG001 - local attempts do not share their reads
-    call: Callable[[], Awaitable[GetFlowResponse]],
-    *,
-    since: float | None,  # noqa: ARG001
-) -> GetFlowResponse:
-    """Make the call directly. `lineage.fetch` also passes `key` and `since`, which only a caching reader needs."""
-    return await call()
-
-
-def _paths(job: Job, nodes: Lineage) -> tuple[str, str]:
-    """Return the path of a job's step with and without loop indexes, such as `load.3.parse` and `load.parse`.
-
-    `nodes` leads from the flow's root down to the job. A root, or a job outside a flow, has its
-    name as both paths.
-    """
-    with_indexes = []
-    without_indexes = []
-    for parent, node in itertools.pairwise(nodes):
-        key = node.root.job.node_key
-        with_indexes.append(key)
-        is_loop_index = parent.root.step.kind == STEP_KIND_FOR_EACH
-        if not is_loop_index:
-            without_indexes.append(key)
-    return ".".join(with_indexes) or job.name, ".".join(without_indexes) or job.name
-
-
-def _build_stub_call(attempt: _Attempt, **fields: Any) -> StubCall:
-    """Return the StubCall for an attempt. Its data is the payload decoded from JSON, or else the raw bytes."""
-    # The payload can have an extra key with the values of the pod's `$(...)` references. A stub
-    # must not see it.
-    text, _ = pod_references.detach(attempt.payload.decode(errors="replace"))
-    try:
-        data = msgspec.json.decode(text or "null")
-    except msgspec.DecodeError:
-        data = attempt.payload
-    return StubCall(attempt.path, attempt.job.attempt, data, **fields)
-
 
 def _render(
-    attempt: _Attempt,
+    attempt: Attempt,
     defined: DefinedHandler,
     stored: types_pb2.Job,
     notes: Notes,

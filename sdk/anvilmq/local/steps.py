@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
+from anvilmq.local import step_names
 from anvilmq.local.bundle import Bundle, Resource
+from anvilmq.local.patterns import ANY_INDEX
+from anvilmq.local.step_names import Names, Part
 from anvilmq.manifests import inline, pod_checks, resources, schema
 from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER, WORKER_POOL
 from anvilmq.pods.handlers import Handler, with_queues
 
 Target = tuple[str, str]
 """The queue and the name of a job."""
-ANY_INDEX: Final = "<index>"
-"""Stands for the index of an item in a path. Only a wildcard in a pattern matches it."""
 
 
 class DefinedHandler(NamedTuple):
@@ -28,19 +29,21 @@ class Step(NamedTuple):
     """A step of a run, or the job of a scheduler.
 
     Attributes:
-        path: The names of the enclosing steps and its own, without the indexes of items.
+        names: The names of its jobs, with ANY_INDEX in place of each item's index.
         target: Its job, or None for an approval or a nested template.
         field: Its path in the resource.
-        item_path: The path of one of its runs, with ANY_INDEX after each loop. It is empty for a
-            job outside a template.
     """
 
-    path: str
+    names: Names
     target: Target | None
     resource: Resource
     field: str
     is_approval: bool = False
-    item_path: str = ""
+
+    @property
+    def path(self) -> str:
+        """The names of the enclosing steps and its own, without the indexes of items."""
+        return self.names.paths[1]
 
 
 def handlers(bundle: Bundle) -> dict[Target, DefinedHandler]:
@@ -114,14 +117,13 @@ def reachable(bundle: Bundle, entry: Resource) -> list[Step]:
     """
     template = template_of(bundle, entry)
     if template is not None:
-        return list(_steps_in(bundle, template))
+        return list(_steps_in(bundle, template, parents=(), outer=()))
     # Without a template, this is a scheduler that adds a single job.
     job = entry.spec["jobTemplate"]
     # A job that defines its own pod or request names no queue, so its queue and name derive from
     # the scheduler's name.
     inline_target = (inline.scheduler_queue(entry.name), entry.name)
-    queue, job_name = _target(job, inline_target)
-    return [Step(path=job_name, target=(queue, job_name), resource=entry, field="spec.jobTemplate")]
+    return [_single_job(_target(job, inline_target), entry, "spec.jobTemplate")]
 
 
 def list_all(bundle: Bundle) -> list[Step]:
@@ -139,66 +141,67 @@ def list_all(bundle: Bundle) -> list[Step]:
     targets = {step.target for step in listed}
     for target, defined in handlers(bundle).items():
         if target not in targets:
-            _, job_name = target
-            listed.append(
-                Step(path=job_name, target=target, resource=defined.resource, field=defined.field)
-            )
+            listed.append(_single_job(target, defined.resource, defined.field))
     return listed
 
 
+def _single_job(target: Target, resource: Resource, field: str) -> Step:
+    """Return the Step for a job outside a template, whose path is its name."""
+    _, job_name = target
+    return Step(step_names.build("", [Part(job_name)], job_name), target, resource, field)
+
+
 def _steps_in(
-    bundle: Bundle,
-    template: Resource,
-    prefix: str = "",
-    item_prefix: str = "",
-    outer: tuple[str, ...] = (),
+    bundle: Bundle, template: Resource, parents: tuple[Part, ...], outer: tuple[str, ...]
 ) -> Iterator[Step]:
     """Yield a template's steps, including those of nested templates, or its nodes if it is a tree.
 
     Args:
-        prefix: The path of the enclosing step with a final dot, such as `load.`. It is empty at the
-            top level.
-        item_prefix: The same path with ANY_INDEX after each loop, such as `load.<index>.`.
-        outer: The names of the enclosing templates, which reveal a cycle.
+        parents: The path of the enclosing step. It is empty at the top level.
+        outer: The names of the enclosing templates, outermost first.
     """
     if template.name in outer:
         raise template.error("spec.steps: the template runs itself; remove the step that does so")
+    templates = (*outer, template.name)
     for field, step in _own_steps(template):
-        path = prefix + step["name"]
-        item_path = item_prefix + step["name"]
+        parts = (*parents, Part(step["name"], starts_template=bool(parents)))
         if "forEach" in step:
-            item_path += f".{ANY_INDEX}"
+            parts = (*parts, Part(ANY_INDEX, is_index=True))
         target = None
+        job_name = ""
         if "job" in step:
             target = _target(step["job"], inline.step_target(template.name, step["name"]))
-        yield Step(path, target, template, field, is_approval="signal" in step, item_path=item_path)
+            _, job_name = target
+        names = step_names.build(templates[0], parts, job_name)
+        yield Step(names, target, template, field, is_approval="signal" in step)
         if "template" in step:
             nested = bundle.template(step["template"]["name"], template, f"{field}.template.name")
-            yield from _steps_in(
-                bundle, nested, f"{path}.", f"{item_path}.", (*outer, template.name)
-            )
-    # A tree has nodes instead of steps. They cannot loop, so only the enclosing steps add indexes
-    # to their paths.
-    for node in _nodes_in(template, prefix):
-        path_in_tree = node.path.removeprefix(prefix)
-        yield node._replace(item_path=item_prefix + path_in_tree)
+            yield from _steps_in(bundle, nested, parts, templates)
+    yield from _nodes_in(template, parents, outermost=templates[0])
 
 
-def _nodes_in(template: Resource, prefix: str) -> Iterator[Step]:
+def _nodes_in(template: Resource, parents: tuple[Part, ...], outermost: str) -> Iterator[Step]:
     """Yield a Step for each node of a tree template, which lists parents before their children.
 
-    `prefix` is the path of the enclosing step with a final dot, or empty if the tree is not nested.
-    A node's path is its parent's path plus its own name. In a tree that is not nested, the root's
-    name is left out: the root's child `a` has the path `a`, not `root.a`.
+    A node's path is its parent's path plus its own name. The root of a nested tree has the name of
+    its template. In a tree that is not nested, the root has the name of its job, and is left out of
+    the other paths: the root's child `a` has the path `a`, not `root.a`.
     """
-    child_prefixes: dict[str, str] = {}
+    prefixes: dict[str, tuple[Part, ...]] = {}
     for index, node in enumerate(template.spec.get("nodes", ())):
-        path = child_prefixes.get(node.get("parent"), prefix) + node["name"]
-        is_top_level_root = index == 0 and not prefix
-        child_prefixes[node["name"]] = "" if is_top_level_root else f"{path}."
-        yield Step(
-            path, (node["job"]["queue"], node["job"]["name"]), template, f"spec.nodes[{index}]"
-        )
+        name = node["name"]
+        job_name = node["job"]["name"]
+        if index > 0:
+            parts = (*prefixes[node["parent"]], Part(name))
+            prefixes[name] = parts
+        elif parents:
+            parts = (*parents, Part(template.name, starts_template=True, tree_root=name))
+            prefixes[name] = parts
+        else:
+            parts = (Part(job_name, tree_root=name),)
+            prefixes[name] = ()
+        names = step_names.build(outermost, parts, job_name)
+        yield Step(names, (node["job"]["queue"], job_name), template, f"spec.nodes[{index}]")
 
 
 def _own_steps(template: Resource) -> Iterator[tuple[str, Mapping[str, Any]]]:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import fnmatch
 import inspect
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from anvilmq.local.steps import ANY_INDEX, Step
+from anvilmq.local import patterns
+from anvilmq.local.patterns import Coverage
+from anvilmq.local.step_names import Names
+from anvilmq.local.steps import Step
+from anvilmq.manifests import inline
 
 
 class StubRequest(msgspec.Struct, frozen=True):
@@ -106,11 +109,19 @@ class Stub:
 class Stubs:
     """Chooses the stub for a step.
 
-    A stub for the step's exact name wins over a wildcard pattern. Otherwise the latest stub wins.
+    Args:
+        runs_any_template: Whether every template can be run alone, as in a test or in `anvilmq dev`.
+            A stub for a step of a template then applies wherever that template is nested.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, runs_any_template: bool) -> None:
+        self._runs_any_template = runs_any_template
         self._stubs: list[Stub] = []
+        # The templates whose runs have a step that the stub matches without an inner path.
+        self._direct_templates: dict[Stub, set[str]] = {}
+
+    def __iter__(self) -> Iterator[Stub]:
+        return iter(self._stubs)
 
     def add(self, stub: Stub, steps: Sequence[Step]) -> None:
         """Add a stub. Raises ValueError unless its pattern can match a step that runs a job.
@@ -118,13 +129,14 @@ class Stubs:
         Approvals and nested templates have no job of their own (their `target` is None), so they
         cannot be stubbed.
         """
-        matched = [step for step in steps if may_match(stub.pattern, step)]
-        if any(step.target for step in matched):
+        matched = [step for step in steps if patterns.coverage(stub.pattern, step.names.own)]
+        templates = {step.names.template for step in matched if step.target}
+        if templates:
             self._stubs.append(stub)
+            self._direct_templates[stub] = templates
         elif not matched:
-            raise ValueError(
-                f"no step matches {stub.pattern!r}; {list_paths(step for step in steps if step.target)}"
-            )
+            choices = list_paths(step for step in steps if step.target)
+            raise ValueError(f"no step matches {stub.pattern!r}; {choices}")
         elif matched[0].is_approval:
             raise ValueError(f"step {matched[0].path} is an approval; approve or reject it instead")
         else:
@@ -133,65 +145,100 @@ class Stubs:
                 f"step {path} runs a template; stub the steps inside it, as in '{path}.*'"
             )
 
-    def find(self, *names: str) -> Stub | None:
-        """Return the stub for a step, or None.
+    def find(self, names: Names) -> Stub | None:
+        """Return the stub for a running job, or None.
 
-        `names` all identify that one step, the most specific first: its path (`load.3`), its path
-        without loop indexes (`load`), and its job's name.
+        An exact name wins over a wildcard pattern, and otherwise the latest stub wins.
         """
         latest_first = self._stubs[::-1]
-        for name in names:
-            for stub in latest_first:
-                if stub.pattern == name:
-                    return stub
-        return next((stub for stub in latest_first if matches(stub.pattern, *names)), None)
+        inner_paths = names.inner_paths if self._runs_any_template else ()
+        # A stub that names an outer step of this run was probably written for that step. It applies
+        # to a nested step of the same name only if no other stub does.
+        for_nested_steps = [
+            stub for stub in latest_first if names.template not in self._direct_templates[stub]
+        ]
+        wildcard_matches = [
+            stub
+            for stub in latest_first
+            if patterns.matches(stub.pattern, names.own)
+            or (stub in for_nested_steps and patterns.matches(stub.pattern, inner_paths))
+        ]
+        return (
+            _with_exact_name(latest_first, names.own)
+            or _with_exact_name(for_nested_steps, inner_paths)
+            or next(iter(wildcard_matches), None)
+            or _with_exact_name(latest_first, inner_paths)
+            or _first_match(latest_first, inner_paths)
+        )
+
+    def coverage(self, step: Step) -> Coverage:
+        """Return how many of a step's jobs have a stub. A loop has one job for each item."""
+        return max((self._coverage(stub, step) for stub in self._stubs), default=Coverage.NONE)
 
     def matches_all_jobs(self, step: Step) -> bool:
         """Return whether all of a step's jobs have a stub, which for a loop means every item."""
-        # `_names` returns no name with a specific loop index. A stub for a single item, such as
-        # `load.3`, is therefore not found and does not count.
-        return self.find(*_names(step)) is not None
+        return self.coverage(step) is Coverage.ALL
 
     def matches_any_job(self, step: Step) -> bool:
         """Return whether a stub can match at least one of a step's jobs, such as one loop item."""
-        return any(may_match(stub.pattern, step) for stub in self._stubs)
+        return self.coverage(step) is not Coverage.NONE
+
+    def matched_steps(self, stub: Stub, steps: Iterable[Step]) -> list[Step]:
+        """Return the steps of which a stub can match a job."""
+        return [step for step in steps if step.target and self._coverage(stub, step)]
+
+    def template_name_warning(self, stub: Stub, steps: Iterable[Step]) -> str | None:
+        """Return a warning if a pattern matches steps only through the name of their template.
+
+        The job of a step's own pod or request is named TEMPLATE/STEP, so `deploy*` matches every
+        step of the template `deploy`. A pattern with a slash does that on purpose.
+        """
+        if "/" in stub.pattern:
+            return None
+        surprising = []
+        for step in self.matched_steps(stub, steps):
+            own_name = step.path.rpartition(".")[2]
+            has_generated_name = step.target == inline.step_target(step.resource.name, own_name)
+            by_path = patterns.coverage(stub.pattern, self._paths(step))
+            if has_generated_name and by_path < self._coverage(stub, step):
+                surprising.append(step)
+        if not surprising:
+            return None
+        return (
+            f"the stub {stub.pattern!r} also replaces {join_paths(surprising)}, because it matches "
+            f"the name of the template {surprising[0].resource.name}; use a narrower pattern, or "
+            f"write '{surprising[0].resource.name}/*' for all of its steps"
+        )
+
+    def _coverage(self, stub: Stub, step: Step) -> Coverage:
+        return patterns.coverage(stub.pattern, (*step.names.own, *self._paths(step)))
+
+    def _paths(self, step: Step) -> tuple[str, ...]:
+        if self._runs_any_template:
+            return (*step.names.paths, *step.names.inner_paths)
+        return step.names.paths
 
 
-def matches(pattern: str, *names: str) -> bool:
-    """Return whether a pattern matches one of a step's names."""
-    return any(fnmatch.fnmatchcase(name, pattern) for name in names)
+def _with_exact_name(stubs: Sequence[Stub], names: Sequence[str]) -> Stub | None:
+    """Return the first stub for the most specific name that has one."""
+    for name in names:
+        for stub in stubs:
+            if stub.pattern == name:
+                return stub
+    return None
 
 
-def may_match(pattern: str, step: Step) -> bool:
-    """Return whether a pattern matches a step, or could match one of the step's loop items.
-
-    For example, the pattern `load.3` could match an item of the loop `load`.
-    """
-    # A loop's items are not known before the run, so `item_path` has the placeholder ANY_INDEX in
-    # place of each index. Replace the pattern's indexes too, so that the two can match.
-    parts = [ANY_INDEX if part.isdecimal() else part for part in pattern.split(".")]
-    return matches(pattern, *_names(step)) or matches(".".join(parts), step.item_path)
-
-
-def without_indexes(path: str) -> str:
-    """Remove the loop indexes from a path, so that `load.3.parse` becomes `load.parse`."""
-    return ".".join(part for part in path.split(".") if not part.isdecimal())
+def _first_match(stubs: Sequence[Stub], names: Sequence[str]) -> Stub | None:
+    return next((stub for stub in stubs if patterns.matches(stub.pattern, names)), None)
 
 
 def list_paths(steps: Iterable[Step]) -> str:
-    """Return the end of an error message, which suggests up to 20 of these steps' paths."""
+    """Return the end of an error message, which suggests these steps' paths."""
+    paths = join_paths(steps)
+    return f"use one of {paths}" if paths else "there is no such step in the manifests"
+
+
+def join_paths(steps: Iterable[Step]) -> str:
+    """Return the paths of up to 20 of these steps."""
     paths = list(dict.fromkeys(step.path for step in steps))
-    if not paths:
-        return "there is no such step in the manifests"
-    return f"use one of {', '.join(paths[:20])}" + (", …" if len(paths) > 20 else "")
-
-
-def _names(step: Step) -> list[str]:
-    """Return the names that a pattern can match: a step's path, item path and job name."""
-    names = [step.path]
-    if step.item_path:
-        names.append(step.item_path)
-    if step.target:
-        _, job_name = step.target
-        names.append(job_name)
-    return names
+    return ", ".join(paths[:20]) + (", …" if len(paths) > 20 else "")

@@ -1,50 +1,16 @@
 """`anvilmq try` with stubs and with bad input, which need no container engine."""
 
-import io
 import json
 
 import pytest
-import structlog
 import yaml
 
-from anvilmq_cli import main
-from anvilmq_cli.context import Environment
-from anvilmq_cli.output.terminal import Terminal
 from tests.e2e.docs import snippets
 from tests.support.manifests import container, env, resource, secret, step, template, write
+from tests.unit.cli.local.trying import PASSWORD
 
-PASSWORD = "hunter2-never-shown"
 SECRET_VARIABLE = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "database", "key": "password"}}}
 ALL = ("--stub", "*=null")
-
-
-@pytest.fixture(autouse=True)
-def _unconfigured_logs():
-    """Start as a new process does, and keep the command's log level away from the other tests."""
-    structlog.reset_defaults()
-    yield
-    structlog.reset_defaults()
-
-
-@pytest.fixture
-def run(tmp_path, monkeypatch):
-    """Run the command on some manifests, and return its exit code, its stdout and its stderr."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/no-engine.sock")
-    monkeypatch.setenv("ANVILMQ_URL", "localhost:1")
-
-    def run_command(manifests, *arguments):
-        if isinstance(manifests, str):
-            (tmp_path / "pipeline.yaml").write_text(manifests)
-        else:
-            write(tmp_path, *manifests)
-        out, err = io.StringIO(), io.StringIO()
-        environment = Environment(Terminal(io.StringIO(), out, err), None, main.system_clock)
-        code = main.run(["try", "pipeline.yaml", *arguments], environment)
-        assert PASSWORD not in out.getvalue() + err.getvalue()
-        return code, out.getvalue(), err.getvalue()
-
-    return run_command
 
 
 def test_readme_manifests_run_with_stubs_and_without_an_engine(run):
@@ -178,6 +144,11 @@ BAD_INPUT = [
         [*pod(), template(step("a"), name="other")],
         (),
         "choose one with --name: flowtemplate/pipeline, flowtemplate/other",
+    ),
+    (
+        [{"apiVersion": "batch/v1", "kind": "CronJob"}],
+        ("--quiet",),
+        "run: anvilmq import cronjobs < FILE | anvilmq try -",
     ),
     (pod(), (), "cannot reach the container engine at unix://"),
 ]
