@@ -50,6 +50,14 @@ def pytest_timeout_set_timer():
     return result
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _private_state_directory(tmp_path_factory):
+    """Keep local runs from reading or pruning the saved runs of the user who runs the tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
+
+
 @pytest.fixture(autouse=True)
 def _restore_recursion_limit():
     """Starting the operator raises the limit for the whole process, which would affect later tests."""
