@@ -8,6 +8,7 @@ without Kubernetes.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -129,7 +130,7 @@ def check_spec(document: Fields, name: str) -> dict[str, Any]:
 
 def _checked_spec(document: Fields, name: str) -> dict[str, Any]:
     kind = document["kind"]
-    spec: dict[str, Any] = schema.check(document.get("spec") or {}, kind, "spec")
+    spec: dict[str, Any] = schema.check(_as_json(document.get("spec") or {}), kind, "spec")
     try:
         if kind == FLOW_TEMPLATE:
             validation.check_template(resources.parse(spec, specs.TemplateSpec))
@@ -148,6 +149,14 @@ def _checked_spec(document: Fields, name: str) -> dict[str, Any]:
     elif kind == JOB_SCHEDULER:
         definitions.scheduler(name, spec)
     return spec
+
+
+def _as_json(spec: Any) -> Any:
+    """Return a spec as kubectl sends it, in which a key such as 404 has become a string."""
+    try:
+        return json.loads(json.dumps(spec))
+    except TypeError as error:
+        raise ManifestError(f"spec: {error}; write the value as a string") from None
 
 
 def _check_request(request: Fields | None, path: str) -> None:

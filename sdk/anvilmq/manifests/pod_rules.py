@@ -168,13 +168,13 @@ def _resource_problems(resources: Fields, path: str) -> Iterator[str]:
     limits = resources.get("limits", {})
     for field in ("limits", "requests"):
         for name in resources.get(field, {}):
-            if "/" not in str(name) and not _STANDARD_RESOURCE.fullmatch(str(name)):
+            if "/" not in name and not _STANDARD_RESOURCE.fullmatch(name):
                 yield (
                     f"{path}.{field}.{name}: is not a resource; "
                     "use cpu, memory, ephemeral-storage or a full name such as nvidia.com/gpu"
                 )
     for name, request in resources.get("requests", {}).items():
-        is_device = "/" in str(name) and "kubernetes.io/" not in name
+        is_device = "/" in name and "kubernetes.io/" not in name
         limit = limits.get(name)
         if not is_device or "$(" in f"{request}{limit}":
             continue

@@ -106,6 +106,15 @@ def test_lint_only_warns_and_does_so_once(run, manifest, warning):
     assert output.count(warning) == 1
 
 
+def test_key_that_is_not_a_string_is_read_as_kubectl_reads_it(run, tmp_path):
+    manifest = template({"name": "a", "job": {"queue": "q", "name": "send", "data": {404: "missing"}}})
+    code, output = run(LINT["FlowTemplate"], manifest)
+    assert code == 0
+    assert "warning" not in output
+    (job,) = bundle.load([write(tmp_path, manifest)]).jobs()
+    assert job["data"] == {"404": "missing"}
+
+
 def test_lint_does_not_apply_the_rules_of_kubernetes_to_a_bare_spec(run):
     bare = {"name": "nightly_Report", "steps": [{"name": "a", "job": {"queue": "q", "name": "n", "data": "text"}}]}
     code, output = run(LINT["FlowTemplate"], bare)

@@ -6,8 +6,8 @@ import pytest
 
 from anvilmq import testing
 from anvilmq.local import bundle, preflight, steps
-from tests.e2e.kubernetes.local_runs import examples
-from tests.support.manifests import write
+from tests.e2e.kubernetes.local_runs import examples, generated_pods
+from tests.support.manifests import template, write
 from tools.cluster.settings import ROOT
 
 
@@ -38,6 +38,11 @@ def test_each_step_has_a_handler_its_secrets_and_a_real_image(manifests, tmp_pat
         if step.target:
             preflight.check_runs([handlers[step.target]], resources, ())
     assert "registry.example.com" not in str(manifests)
+
+
+def test_no_example_or_generated_pod_is_refused(manifests, tmp_path):
+    generated = template(*map(generated_pods.step, range(50)), name="generated")
+    assert bundle.load([write(tmp_path, *manifests, generated)]).rejections == []
 
 
 async def test_each_template_has_its_parameters(manifests, tmp_path):
