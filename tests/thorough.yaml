@@ -165,7 +165,7 @@ upgrades:
   tests: Paced upgrades, their undo, and brokers that stay on an earlier release, on kind
   needs: *cluster
   run:
-    - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{paced,undo}.py)"
+    - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{paced,undo,pinned_broker}.py)"
     - >-
       ANVILMQ_TEST_RELEASE=69ed2db9
       make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_7}.py)"
@@ -188,6 +188,7 @@ earlier-upgrades:
     - ANVILMQ_TEST_RELEASE=a7a97acc make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
     - ANVILMQ_TEST_RELEASE=0bd1a236 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
     - ANVILMQ_TEST_RELEASE=63bc88ad make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
+    - ANVILMQ_TEST_RELEASE=69ed2db9 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
 
 local-oracle:
   tests: The examples and 50 generated pods on kind, Podman and Docker

@@ -15,9 +15,16 @@ from tests.support import git_history
 from tools.cluster import chart, images
 from tools.cluster.commands import progress, run
 
-FIRST, LAST = "0c682d2", "69ed2db9"
+FIRST, LAST = "0c682d2", "3b696691"
 COMMIT = os.environ.get("ANVILMQ_TEST_RELEASE", LAST)
-_TAGS = {LAST: "0.6.0", "63bc88ad": "0.5.0", "0bd1a236": "0.4.0", "a7a97acc": "0.3.0", "b93a2b5": "0.2.0"}
+_TAGS = {
+    LAST: "0.7.0",
+    "69ed2db9": "0.6.0",
+    "63bc88ad": "0.5.0",
+    "0bd1a236": "0.4.0",
+    "a7a97acc": "0.3.0",
+    "b93a2b5": "0.2.0",
+}
 TAG = _TAGS.get(COMMIT, "0.1.0")
 """The release's chart version and default image tag."""
 NEW_TAG = yaml.safe_load((chart.DIRECTORY / "Chart.yaml").read_text(encoding="utf-8"))["appVersion"]

@@ -9,6 +9,7 @@ from tests.support.rules import RULES
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCS = ROOT / "docs"
+EARLIER_RELEASES = sorted((ROOT / "changelog").glob("*.md"))
 
 
 def linked_files(page):
@@ -17,10 +18,9 @@ def linked_files(page):
 
 
 def test_each_release_has_its_upgrade_steps_before_its_features():
-    _, *releases = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")
-    assert releases
-    for release in releases:
-        start = r".+\n\n(### Highlights\n\n(- .+\n){5}\n)?### Upgrade steps\n\n\w"
+    _, current, _ = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")
+    for release in [current, *(path.read_text(encoding="utf-8") for path in EARLIER_RELEASES)]:
+        start = r".+\n\n(#+ Highlights\n\n(- .+\n){1,5}\n)?#+ Upgrade steps\n\n\w"
         assert re.match(start, release), release.splitlines()[0]
 
 
@@ -28,9 +28,15 @@ def test_index_links_to_every_page():
     assert set(DOCS.rglob("*.md")) - linked_files(DOCS / "index.md") == {DOCS / "index.md"}
 
 
-@pytest.mark.parametrize("name", ["README.md", "CHANGELOG.md"])
-def test_linked_files_exist(name):
-    assert [path for path in linked_files(ROOT / name) if not path.exists()] == []
+def test_changelog_links_to_every_earlier_release():
+    assert set(EARLIER_RELEASES) <= linked_files(ROOT / "CHANGELOG.md")
+
+
+@pytest.mark.parametrize(
+    "page", [ROOT / "README.md", ROOT / "CHANGELOG.md", *EARLIER_RELEASES], ids=lambda page: page.name
+)
+def test_linked_files_exist(page):
+    assert [path for path in linked_files(page) if not path.exists()] == []
 
 
 def test_manual_stays_under_its_limit_of_pages():

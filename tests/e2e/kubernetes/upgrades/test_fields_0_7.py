@@ -1,7 +1,7 @@
 """On a broker of version 0.6.0, each feature of 0.7.0 either works or says that it needs a newer broker.
 
 Run this with `make thorough PART=upgrades`. No resource has a new field in its spec, so these tests cover the commands
-and the changes to the operator and the runner. tests/e2e/processes/test_released_broker.py covers the SDK, the
+and the changes to the operator and the runner. tests/e2e/processes/test_broker_0_6.py covers the SDK, the
 dashboard, notices and the HTTP API.
 """
 

@@ -24,7 +24,7 @@ def test_upgrade_loses_nothing_and_does_not_restart_a_pinned_broker(released_cha
     procedure.assert_upgrade_loses_nothing(kubectl, release.TAG)
     kubectl.wait_for_reason(BROKER, "Pinned", type="UpToDate")
     assert kubectl.get(POD)["metadata"]["uid"] == uid
-    if release.HAS_NOTICES:
+    if release.TAG == "0.6.0":
         wait_until(lambda: warns_of_missing_notices(kubectl), "the scheduler warns of the missing notices")
 
     # The chart can pin every broker instead.
