@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -51,12 +53,37 @@ def test_volumes_have_the_layout_of_the_kubelet(laptop):
 def test_options_choose_the_network_the_image_and_the_fields(laptop):
     main = {"imagePullPolicy": "Always", "lifecycle": {"postStart": {"exec": {"command": ["false"]}}}}
     script = "grep -c eth /proc/net/dev > /dev/termination-log || true"
-    write(laptop.directory, template(step("interfaces", script, main=main)))
+    main["volumeMounts"] = [{"name": "share", "mountPath": "/share"}]
+    spec = {"volumes": [{"name": "share", "nfs": {"server": "files.invalid", "path": "/"}}]}
+    write(laptop.directory, template(step("interfaces", f"touch /share/new; {script}", main=main, spec=spec)))
     architecture = laptop.engine("image", "inspect", "--format={{.Architecture}}", "busybox:1.37").strip()
     options = ("--network=none", "--pull=never", f"--platform=linux/{architecture}", "--ignore-field=postStart")
-    command = laptop.run("try", "pipeline.yaml", *options)
+    command = laptop.run("try", "pipeline.yaml", *options, "--ignore-field=nfs")
     assert json.loads(command.out) == {"interfaces": 0}
     assert "pulling" not in command.err
+
+
+async def describe_engine():
+    """Return whether the engine is rootless, and its address."""
+    async with connection.connect(None) as engine:
+        details = await engine.call(engine.api.info)
+        return "name=rootless" in (details["SecurityOptions"] or ()), engine.address
+
+
+def test_only_a_rootless_engine_warns_about_another_user_and_its_remedy_works(laptop):
+    is_rootless, address = asyncio.run(describe_engine())
+    # A rootless engine may have another user, who can at least reach the directory of its socket.
+    parent = Path(address.removeprefix("unix://")).parent if is_rootless else laptop.directory
+    main = {"securityContext": {"runAsUser": 1000}, "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+    spec = {"volumes": [{"name": "data", "hostPath": {"path": "/data"}}]}
+    write(laptop.directory, template(step("save", "touch /data/report", main=main, spec=spec)))
+    with tempfile.TemporaryDirectory(dir=parent) as directory:
+        Path(directory).chmod(0o555)
+        denied = laptop.run("try", "pipeline.yaml", f"--volume=data={directory}", code=1)
+        assert (f"run: chmod a+rwx {directory}" in denied.err) == is_rootless
+        Path(directory).chmod(0o777)
+        allowed = laptop.run("try", "pipeline.yaml", f"--volume=data={directory}")
+        assert "chmod" not in allowed.err
 
 
 def test_deadline_of_a_pod_fails_its_attempt(laptop):

@@ -355,14 +355,18 @@ class _Pod:
     ) -> None:
         """Warn about each --volume that a rootless engine keeps a non-root user from changing."""
         for name, directory in self._node.options.volumes.items():
-            if str(directory) not in writes_to or directory.stat().st_mode & stat.S_IWOTH:
+            if str(directory) not in writes_to:
+                continue
+            # The container's user may be in the directory's group, whose permissions then apply.
+            mode = directory.stat().st_mode
+            if mode & stat.S_IWGRP and mode & stat.S_IWOTH:
                 continue
             details = await self._engine.call(self._engine.api.info)
             if "name=rootless" in (details.get("SecurityOptions") or ()):
                 self._output.notes.warn(
                     f"container {container['name']} may be unable to write to --volume {name}, "
                     "because a rootless engine gives your files to the container's root user; "
-                    f"run: chmod o+rwx {shlex.quote(str(directory))}"
+                    f"run: chmod a+rwx {shlex.quote(str(directory))}"
                 )
 
     async def _choose_network(self, paused: Collection[Container]) -> Network:
