@@ -127,3 +127,11 @@ differences:
       - test_request_includes_keys_policies_and_options
       - test_unknown_failure_policy_lists_valid_values
       - test_unschedule_returns_whether_the_scheduler_existed
+
+  - reason: The test calls the internal checks and volumes of local runs, whose arguments have changed.
+    releases: [3b696691]
+    tests:
+      - test_each_step_has_a_handler_its_secrets_and_a_real_image
+      - test_overlong_sub_path_in_a_host_volume_fails_the_attempt
+      - test_sub_path_in_a_missing_host_volume_fails_the_attempt
+      - test_lost_engine_connection_is_not_blamed_on_the_sub_path
