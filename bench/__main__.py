@@ -25,6 +25,7 @@ _BENCHMARKS = [
     "graphs",
     "workflows",
     "bulk_retry",
+    "retention",
     "long_calls",
     "many_queues",
     "many_templates",

@@ -26,6 +26,7 @@ simulation:
   needs: [micromamba]
   run:
     - make simulation
+    - make simulation ARGS="--pairs --seeds 1000"
 
 soak:
   tests: Exact delivery and resource use over 20 minutes

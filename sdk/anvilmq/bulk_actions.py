@@ -34,7 +34,7 @@ class ActionOptions(TypedDict, total=False):
     """Options that every bulk action accepts.
 
     Attributes:
-        dry_run: Count the matching jobs without changing them.
+        dry_run: Count the matching jobs without changing them. A retry also lists its `runs`.
         on_progress: Called with the totals so far, about once per 1,000 jobs.
     """
 

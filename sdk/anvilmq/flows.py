@@ -227,7 +227,11 @@ class FlowHandle(Generic[R]):
         return self._client.run(flow_calls.cancel, self.id, reason, force).result()
 
     async def retry(
-        self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...
+        self,
+        *,
+        reset_attempts: bool = False,
+        done: str | Sequence[str] | Mapping[str, object] = "",
+        result: object = ...,
     ) -> int:
         """Retry every failed or cancelled job in the flow, children first.
 
@@ -237,7 +241,8 @@ class FlowHandle(Generic[R]):
         Args:
             reset_attempts: Restore each job's full number of attempts instead of granting one more.
             done: A failed step or item to record as completed without running it, such as "load" or
-                "each.2", or a list of them. If every one is already completed, nothing is retried.
+                "each.2", or a list of them. To give each a result, pass a mapping such as
+                `{"each.1": 5, "each.2": 6}`. If every one is already completed, nothing is retried.
             result: The result to record for the step in `done`, which must name only one. If it is
                 omitted, any later step that refers to that result fails.
 
@@ -247,18 +252,23 @@ class FlowHandle(Generic[R]):
         Raises:
             FlowNotFound: The flow does not exist.
             KeyHeld: Another job now holds one of the idempotency keys.
+            JobStateConflict: The retry needs jobs or workspace files that have been removed.
         """
         return await self._client.run(flow_calls.retry, self.id, reset_attempts, done, result)
 
     def retry_sync(
-        self, *, reset_attempts: bool = False, done: str | Sequence[str] = "", result: object = ...
+        self,
+        *,
+        reset_attempts: bool = False,
+        done: str | Sequence[str] | Mapping[str, object] = "",
+        result: object = ...,
     ) -> int:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
         return self._client.run(flow_calls.retry, self.id, reset_attempts, done, result).result()
 
     async def plan_retry(
-        self, *, done: str | Sequence[str] = "", result: object = ...
+        self, *, done: str | Sequence[str] | Mapping[str, object] = "", result: object = ...
     ) -> list[PlannedStep]:
         """Return the steps that `retry` would run with these arguments, and change nothing.
 
@@ -270,7 +280,7 @@ class FlowHandle(Generic[R]):
         return _read_plan(await self._client.run(flow_calls.plan_retry, self.id, done, result))
 
     def plan_retry_sync(
-        self, *, done: str | Sequence[str] = "", result: object = ...
+        self, *, done: str | Sequence[str] | Mapping[str, object] = "", result: object = ...
     ) -> list[PlannedStep]:
         """Blocking version of `plan_retry`, for code that is not running in an event loop."""
         forbid_on_loop("plan_retry")

@@ -8,7 +8,7 @@ import sys
 
 import structlog
 
-from tests.simulation import history
+from tests.simulation import history, waiting
 
 
 def _drop_expected(_logger, _level, event):
@@ -25,6 +25,9 @@ def main():
         "--postgres-every", type=int, default=100, help="Run every Nth seed on PostgreSQL, or 0 for none."
     )
     parser.add_argument("--calls", action="store_true", help="Print the calls of each seed that fails.")
+    parser.add_argument(
+        "--pairs", action="store_true", help="Run each seed twice instead, once with days before each repair."
+    )
     options = parser.parse_args()
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     structlog.configure(processors=[_drop_expected, *structlog.get_config()["processors"]])
@@ -34,7 +37,10 @@ def main():
         database = "postgres" if every and seed % every == every - 1 else "libsql" if seed % 100 == 50 else "memory"
         calls = []
         try:
-            asyncio.run(history.run(seed, database, calls))
+            if options.pairs:
+                waiting.run_pair(seed, database)
+            else:
+                asyncio.run(history.run(seed, database, calls))
         except Exception as error:  # noqa: BLE001 - report every failing seed
             failures += 1
             print(*calls * options.calls, f"seed {seed} on {database}: {error!r}", sep="\n", flush=True)

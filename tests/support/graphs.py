@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import graph
 from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.approvals import DecideApproval, ListApprovals
 from anvilmq_broker.domain.messages.attempts import Delivery
@@ -37,6 +38,9 @@ from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.graphs import parse_graph
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
+from anvilmq_broker.store import retention_timers
+from anvilmq_broker.store.handlers.maintenance import kept_jobs
+from anvilmq_broker.store.schema import count_key
 from anvilmq_proto.v1 import types_pb2
 from tests.support import bundles
 from tests.support.store_driver import StoreDriver
@@ -250,6 +254,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.send(DeleteTemplate("limited"))
     yield "keep the slot of a nested run"
     yield from _limit_edit_workload(store)
+    yield from _kept_jobs_workload(store)
     store.add(*[bundles.new_job("graphs", group_id="one")] * 2)
     child = NewNode(bundles.new_job("graphs", group_id="two"), key="call")
     store.send(MergeFlow([child], lease=bundles.lease(store.start("graphs")), call=True))
@@ -257,6 +262,23 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.query(GetStorageInfo(skip_counts=True))
     store.send(BulkBatch(BulkAction.DELETE, JobFilter("graphs"), 10, force=True))
     yield "call into another group"
+
+
+def _kept_jobs_workload(store: StoreDriver) -> Iterator[str]:
+    graph = add_graph(store, step("each", for_each=[1], job={"queue": "kept"}), step("approve", "each", signal=0))
+    store.settle(bundles.complete(store.start("kept")))
+    store.send(bundles.configure("kept", defaults=PolicyPatch(retain_completed_ms=1_000)))
+    item = graph["each/0"]
+    # A whole pass would also remove the expired jobs of the backlog.
+    batch: Any = store.store.begin(store.now_ms)
+    key = count_key(batch.find_queue("kept").id, State.COMPLETED)
+    kept_jobs.keep(batch, {item.number: kept_jobs.Expiry(is_over_count=True, cutoff_ms=0)})
+    retention_timers.due_times(batch.db, [key], batch)
+    batch.db.run("kept_completed_sizes", batch.find_queue("kept").id, 10)
+    kept_jobs.release_expired(batch, key, 10)
+    batch.commit()
+    store.send(DeleteJob(graph.ref))
+    yield "keep the jobs of a graph"
 
 
 def _limit_edit_workload(store: StoreDriver) -> Iterator[str]:

@@ -141,11 +141,14 @@ def _matches_search(query: JobFilter, job: Listed, details: Details) -> bool:
 
 
 def _matches_error(query: JobFilter, job: Listed, error: str) -> bool:
-    return (
-        query.error in error
-        and (not query.retrying or (bool(error) and not job.terminal))
-        and (
-            not query.error_group
-            or (bool(error) and query.error_group in (pattern_of(error), group_of(error, job.name)))
-        )
-    )
+    is_retrying = bool(error) and not job.terminal
+    return (not query.retrying or is_retrying) and matches_error(query, job.name, error)
+
+
+def matches_error(query: JobFilter, job_name: str, error: str) -> bool:
+    """Return whether an error meets the filter's `error` and `error_group`."""
+    if query.error not in error:
+        return False
+    if not query.error_group:
+        return True
+    return bool(error) and query.error_group in (pattern_of(error), group_of(error, job_name))

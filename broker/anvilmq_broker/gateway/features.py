@@ -61,5 +61,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "run_times",
     "retry_plans",
     "stopped_handlers",
+    "safe_retries",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -218,8 +218,10 @@ def message(request: Message, path: str = "") -> None:
 
 def _repeated(field: FieldDescriptor, values: Any, path: str) -> None:
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
-        for key_, value in values.items():
-            _entry_text(key_, value, path)
+        _entry_text("".join(values), "".join(values.values()), path)
+        return
+    # One search is much faster than a check of each string, and a list may be far over its limit.
+    if field.type == FieldDescriptor.TYPE_STRING and "\0" not in "".join(values):
         return
     for index, value in enumerate(values):
         if field.type == FieldDescriptor.TYPE_MESSAGE:

@@ -74,13 +74,34 @@ def prunable_count(source: Cache | Transaction, key: int) -> int:
 
 def expendable_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
     """Return the (queue, state) keys that have completed jobs with the default retention."""
+    return [key for key in _default_keys(cache) if prunable_count(counts, key) > 0]
+
+
+def expendable_pinned_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
+    """Like `expendable_keys` for pinned jobs, some of which may be kept only for their graphs."""
+    return [key for key in _default_keys(cache) if _has_pinned_jobs(counts, key)]
+
+
+def has_expendable_jobs(cache: Cache, db: Database) -> bool:
+    """Return whether a pass could free space by deleting jobs early."""
+    if expendable_keys(cache, cache):
+        return True
+    keys = expendable_pinned_keys(cache, cache)
+    rows = db.run_each("first_kept_times", keys) if keys else []
+    return any(at_ms is not None for _, *times in rows for at_ms in times)
+
+
+def _default_keys(cache: Cache) -> list[int]:
     return [
-        key
+        count_key(queue.id, State.COMPLETED)
         for queue in cache.queues.values()
-        if queue.controls.settings.defaults.retain_completed_ms is None
-        and queue.controls.settings.max_completed == retention.DEFAULT.max_completed
-        and prunable_count(counts, key := count_key(queue.id, State.COMPLETED)) > 0
+        if queue.rules.has_default_age(State.COMPLETED)
+        and queue.rules.has_default_count(State.COMPLETED)
     ]
+
+
+def _has_pinned_jobs(source: Cache | Transaction, key: int) -> bool:
+    return source.jobs_in(count_key(queue_of(key), schema.pinned_counter(counter_of(key)))) > 0
 
 
 def excess(prunable: int, rules: retention.QueueRules, key: int) -> int:
@@ -91,12 +112,25 @@ def excess(prunable: int, rules: retention.QueueRules, key: int) -> int:
 
 def due_times(db: Database, keys: list[int], source: Cache | Transaction) -> dict[int, int | None]:
     """Return the next retention deadline for each (queue, state) key, or None if it has no jobs to prune."""
-    return {
+    deadlines = {
         key: None
         if ended_ms is None
         else _due_ms(key, ended_ms, prunable_count(source, key), source.rules(key))
         for key, ended_ms in (db.run_each("first_finished", keys) if keys else ())
     }
+    pinned_keys = [key for key in keys if _has_pinned_jobs(source, key)]
+    kept = db.run_each("first_kept_times", pinned_keys) if pinned_keys else []
+    for key, graph_completed_ms, finished_ms in kept:
+        rules = source.rules(key)
+        state = counter_of(key)
+        starts = [graph_completed_ms]
+        if not rules.has_default_age(state):
+            starts.append(finished_ms)  # An explicit time does not wait for the graph.
+        candidates = [at_ms + rules.age_ms(state) + 1 for at_ms in starts if at_ms is not None]
+        if (deadline := deadlines[key]) is not None:
+            candidates.append(deadline)
+        deadlines[key] = min(candidates, default=None)
+    return deadlines
 
 
 def _due_ms(key: int, ended_ms: int, prunable: int, rules: retention.QueueRules) -> int:

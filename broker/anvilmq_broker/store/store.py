@@ -203,10 +203,8 @@ class SqlStore:
         return retention_timers.next_due(self.cache, self._require_open(), self.limits.max_events)
 
     def should_free_space(self) -> bool:
-        return bool(
-            self._require_open().bytes_to_free()
-            and retention_timers.expendable_keys(self.cache, self.cache)
-        )
+        db = self._require_open()
+        return bool(db.bytes_to_free()) and retention_timers.has_expendable_jobs(self.cache, db)
 
     def accepts_adds(self) -> bool:
         return self._require_open().has_capacity()

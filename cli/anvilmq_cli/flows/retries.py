@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
-from anvilmq_cli.flows.commands import RootId, print_outcome
+from anvilmq_cli.flows.commands import print_outcome
 from anvilmq_cli.input import values
-from anvilmq_cli.input.options import DryRun, ResetAttempts, option
+from anvilmq_cli.input.options import DryRun, ResetAttempts, argument, option
 from anvilmq_cli.output.printer import Format
 
 if TYPE_CHECKING:
-    from anvilmq_proto.v1.flow_service_pb2 import (
-        PlanRetryResponse,
-        RetryFlowRequest,
-        RetryFlowResponse,
-    )
+    from anvilmq.admin import Admin
+    from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse, RetryFlowResponse
     from anvilmq_proto.v1.job_service_pb2 import RetryJobResponse
+
+    _Response = RetryFlowResponse | RetryJobResponse | PlanRetryResponse
 
 _NOTHING_FAILED = (
     "nothing in the flow has failed or been cancelled, apart from any optional steps; "
@@ -25,9 +24,21 @@ _NOTHING_FAILED = (
 )
 
 
+class _Options(NamedTuple):
+    """The options of the command, which apply to each flow. `results` has JSON by step name."""
+
+    first_step: str | None
+    done_steps: list[str]
+    results: dict[str, str]
+    reset_attempts: bool
+    dry_run: bool
+
+
 async def retry(
     cli: Cli,
-    flow_id: RootId,
+    flow_ids: Annotated[
+        list[str], argument("ID", "IDs of the flows. In kubectl, also the names of FlowRuns.")
+    ],
     *,
     reset_attempts: ResetAttempts = False,
     from_step: Annotated[
@@ -47,47 +58,117 @@ async def retry(
         list[str] | None,
         option(
             "--result JSON|@FILE|-",
-            "Result of a single --done step. Without it, steps that use the result fail.",
+            "Result of a --done step. Give one for each, in the same order. Without it, steps that use the result fail.",
         ),
     ] = None,
     dry_run: DryRun = False,
-) -> None:
-    """Retry a flow's failed and cancelled jobs, children first.
+) -> int:
+    """Retry the failed and cancelled jobs of one or more flows, children first.
 
     In a graph, this resets the failed steps and every step after them. Other steps keep their results. The count
     includes everything that was reset, such as later steps, loops and the flow's root.
-    """
-    from anvilmq.tooling import lost_files, retry_plans
-    from anvilmq_cli.input import step_lookup
-    from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
 
+    Each flow is retried separately. If one is refused, the others are still retried, and the exit code is that of the
+    first error.
+
+    \b
+    anvilmq flow retry ID --done pay.0 --result 5 --done pay.1 --result 6
+    """
     first_step = _only_value("--from", from_step, "retry from one step at a time")
     done_steps = list(dict.fromkeys(done or ()))
     has_empty_name = "" in done_steps
     is_combined_with_from = bool(done_steps) and first_step is not None
     if has_empty_name or is_combined_with_from:
         raise exits.UsageError("--done", "must name a step, and cannot be used with --from")
-    request: RetryFlowRequest | RetryJobRequest = _flow_request(cli, flow_id, done_steps, result)
+    results = _read_results(cli, done or [], result or [])
+    options = _Options(first_step, done_steps, results, reset_attempts, dry_run)
+    distinct_ids = list(dict.fromkeys(flow_ids))
     async with cli.admin() as admin:
-        if first_step is not None:
-            # --from retries that step's job instead of the whole flow.
-            root = (await step_lookup.fetch(admin, flow_id)).root
-            request = RetryJobRequest(job_id=step_lookup.named(root, first_step))
-        request.reset_attempts = reset_attempts
-        advice = "use --from"
-        # Refuse the retry if it needs files from a workspace that has been deleted. The error then
-        # gives `advice`, followed by the step to retry from.
-        await lost_files.check(admin, request, retry_from=advice)
-        if dry_run:
-            _print_plan(cli, await retry_plans.fetch(admin, request), flow_id)
-        elif isinstance(request, RetryJobRequest):
-            retried = await admin.retry_job(request)
-            print_outcome(
-                cli, retried, step_lookup.describe_retry(first_step or "", retried.state), flow_id
-            )
-            _print_warnings(cli, retried, flow_id)
-        else:
-            _print_flow_retry(cli, await admin.retry_flow(request), done_steps, flow_id)
+        if len(distinct_ids) > 1:
+            return await _retry_several(cli, admin, distinct_ids, options)
+        (flow_id,) = distinct_ids
+        _print_response(cli, await _send(admin, flow_id, options), flow_id, options)
+    return exits.SUCCESS
+
+
+async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
+    """Retry one flow, or fetch its plan in a dry run."""
+    from anvilmq.tooling import lost_files, retry_plans
+    from anvilmq_cli.input import step_lookup
+    from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
+    from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
+
+    request: RetryFlowRequest | RetryJobRequest
+    if options.first_step is None:
+        request = RetryFlowRequest(flow_id=flow_id)
+        retry_plans.set_done(request, options.done_steps, options.results)
+    else:
+        # --from retries that step's job instead of the whole flow.
+        root = (await step_lookup.fetch(admin, flow_id)).root
+        request = RetryJobRequest(job_id=step_lookup.named(root, options.first_step))
+    request.reset_attempts = options.reset_attempts
+    await lost_files.check(admin, request, retry_from="use --from")
+    if options.dry_run:
+        return await retry_plans.fetch(admin, request)
+    if isinstance(request, RetryJobRequest):
+        return await admin.retry_job(request)
+    return await admin.retry_flow(request)
+
+
+async def _retry_several(cli: Cli, admin: Admin, flow_ids: list[str], options: _Options) -> int:
+    """Retry each flow, report those that are refused, and return the exit code."""
+    from anvilmq import errors
+    from anvilmq_cli.output.messages import describe_error
+
+    errors_of_one_flow = (
+        errors.NotFound,
+        errors.FailedPrecondition,
+        errors.InvalidArgument,
+        errors.PermissionDenied,
+    )
+    is_document = not cli.printer.format.is_table and cli.printer.format is not Format.NAME
+    documents = {}
+    codes = []
+    try:
+        for flow_id in flow_ids:
+            try:
+                response = await _send(admin, flow_id, options)
+            except errors_of_one_flow as error:
+                cli.terminal.error(f"error: skipped flow {flow_id}: {describe_error(error)}")
+                codes.append(exits.for_error(error))
+                continue
+            except exits.CommandExit as error:  # This flow has no such step.
+                problem = str(error).removeprefix("error: ")
+                cli.terminal.error(f"error: skipped flow {flow_id}: {problem}")
+                codes.append(error.exit_code)
+                continue
+            if is_document:
+                documents[flow_id] = cli.printer.as_json(response)
+                _print_warnings(cli, response, flow_id, is_applied=not options.dry_run)
+            else:
+                _print_response(cli, response, flow_id, options, prefix=f"{flow_id}: ")
+    finally:
+        # Even if the connection is lost, say which flows have been retried.
+        if is_document:
+            cli.printer.value(documents)
+    return codes[0] if codes else exits.SUCCESS
+
+
+def _print_response(
+    cli: Cli, response: _Response, flow_id: str, options: _Options, prefix: str = ""
+) -> None:
+    """Print the outcome or the plan of one flow's retry. Each line of it starts with `prefix`."""
+    from anvilmq_cli.input import step_lookup
+    from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse, RetryFlowResponse
+
+    if isinstance(response, PlanRetryResponse):
+        _print_plan(cli, response, flow_id, prefix)
+    elif isinstance(response, RetryFlowResponse):
+        _print_flow_retry(cli, response, options.done_steps, flow_id, prefix)
+    else:
+        summary = step_lookup.describe_retry(options.first_step or "", response.state)
+        print_outcome(cli, response, prefix + summary, flow_id)
+        _print_warnings(cli, response, flow_id)
 
 
 def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
@@ -103,34 +184,38 @@ def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
     return given[0]
 
 
-def _flow_request(
-    cli: Cli, flow_id: str, done_steps: list[str], results: list[str] | None
-) -> RetryFlowRequest:
-    """Build the request that retries a whole flow, from --done and --result. Raises UsageError."""
-    from anvilmq.tooling import retry_plans
-    from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
-
-    request = RetryFlowRequest(flow_id=flow_id)
-    retry_plans.set_done(request, done_steps)
-    # A request can carry only one result, so both errors below explain how to give results to
-    # several steps with separate commands.
-    remedy = (
-        "pause the later steps' queues, because every result restarts those steps. Then mark the steps without "
-        "--result, give each its result with a command of its own, and resume the queues"
-    )
-    result = _only_value("--result", results, remedy)
-    if result is None:
-        return request
-    if not done_steps:
+def _read_results(cli: Cli, steps: list[str], results: list[str]) -> dict[str, str]:
+    """Pair the values of --result with those of --done in order. Raises UsageError."""
+    if not results:
+        return {}
+    if not steps:
         raise exits.UsageError("--result", "requires --done STEP")
-    if len(done_steps) > 1:
-        raise exits.UsageError("--result", f"applies to a single step; {remedy}")
-    request.done_result_json = values.json_text("--result", result, cli.terminal).decode()
-    return request
+    if len(set(steps)) == 1:
+        pairs = [(steps[0], result) for result in results]
+    elif len(results) == len(steps):
+        pairs = list(zip(steps, results, strict=True))
+    else:
+        raise exits.UsageError(
+            "--result",
+            f"must be given once for each --done, in the same order, got {len(results)} for "
+            f"{len(steps)} steps; use --result null for a step that needs none",
+        )
+    given: dict[str, str] = {}
+    for step, result in pairs:
+        if given.setdefault(step, result) != result:
+            raise exits.UsageError(
+                "--result", f"was given with different values; give {step!r} only one result"
+            )
+    # Standard input can be read only once.
+    texts = {
+        result: values.json_text("--result", result, cli.terminal).decode()
+        for result in dict.fromkeys(given.values())
+    }
+    return {step: texts[result] for step, result in given.items()}
 
 
 def _print_flow_retry(
-    cli: Cli, response: RetryFlowResponse, done_steps: list[str], flow_id: str
+    cli: Cli, response: RetryFlowResponse, done_steps: list[str], flow_id: str, prefix: str
 ) -> None:
     """Print the steps that a retry marked as done, the number of jobs that it retried, and its warnings."""
     from anvilmq.tooling import retry_plans
@@ -141,16 +226,16 @@ def _print_flow_retry(
     if response.already_done_steps:
         parts.append(f"{retry_plans.list_names(response.already_done_steps)} already done")
     parts.append(f"{response.retried_count} retried")
-    print_outcome(cli, response, ", ".join(parts), flow_id)
+    print_outcome(cli, response, prefix + ", ".join(parts), flow_id)
     if response.other_failed_steps:
         names = retry_plans.list_names(response.other_failed_steps, response.other_failed_count)
-        cli.terminal.note(f"these failed steps run again: {names}")
+        cli.terminal.note(f"{prefix}these failed steps run again: {names}")
     _print_warnings(cli, response, flow_id)
     if not response.retried_count and not done_steps:
-        cli.terminal.note(_NOTHING_FAILED)
+        cli.terminal.note(prefix + _NOTHING_FAILED)
 
 
-def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str) -> None:
+def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str, prefix: str) -> None:
     """Print what a retry would do, for --dry-run."""
     from anvilmq.tooling import retry_plans
 
@@ -160,13 +245,13 @@ def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str) -> None:
             cli.terminal.out(step.job_id)
     elif cli.printer.format.is_table:
         for name in plan.already_done_steps:
-            cli.terminal.out(f"{name} is already done")
+            cli.terminal.out(f"{prefix}{name} is already done")
         for step in plan.steps:
             if step.done:
-                cli.terminal.out(f"{retry_plans.name_of(step)} would be marked as done")
+                cli.terminal.out(f"{prefix}{retry_plans.name_of(step)} would be marked as done")
         for step in steps:
             repeats = " again, although it has completed" if retry_plans.has_completed(step) else ""
-            cli.terminal.out(f"{retry_plans.name_of(step)} would run{repeats}")
+            cli.terminal.out(f"{prefix}{retry_plans.name_of(step)} would run{repeats}")
         # Only graphs have nodes that no worker runs, such as the root, loops and approvals.
         is_graph = any(step.jobless for step in plan.steps)
         if steps and is_graph:
@@ -174,15 +259,17 @@ def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str) -> None:
     else:
         cli.printer.message(plan)
     if plan.truncated:
-        cli.terminal.note(f"only the first {len(plan.steps):,} jobs of the retry are listed")
+        cli.terminal.note(
+            f"{prefix}only the first {len(plan.steps):,} jobs of the retry are listed"
+        )
     if not plan.steps and not plan.already_done_steps:
-        cli.terminal.note(_NOTHING_FAILED)
+        cli.terminal.note(prefix + _NOTHING_FAILED)
     _print_warnings(cli, plan, flow_id, is_applied=False)
 
 
 def _print_warnings(
     cli: Cli,
-    response: RetryFlowResponse | RetryJobResponse | PlanRetryResponse,
+    response: _Response,
     flow_id: str,
     *,
     is_applied: bool = True,

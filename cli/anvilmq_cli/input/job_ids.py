@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 _ID: Final = re.compile(r"(?ai)[0-7][0-9A-HJKMNP-TV-Z]{25}")
-_PARAMETERS: Final = ("job_id", "job_ids", "flow_id")
+_FLOW_PARAMETERS: Final = ("flow_id", "flow_ids")
+_PARAMETERS: Final = ("job_id", "job_ids", *_FLOW_PARAMETERS)
 """The names of the commands' parameters that hold job IDs."""
 
 
@@ -26,11 +27,9 @@ def resolve(values: dict[str, Any], find_flow: Callable[[str], str] | None) -> d
 
     def convert(name: str, value: Any) -> Any:
         if isinstance(value, list):
-            return list(map(canonical, value))
-        return (
-            find_flow(value)
-            if find_flow and name == "flow_id" and not _ID.fullmatch(value)
-            else canonical(value)
-        )
+            return [convert(name, one) for one in value]
+        if find_flow and name in _FLOW_PARAMETERS and not _ID.fullmatch(value):
+            return find_flow(value)
+        return canonical(value)
 
     return values | {name: convert(name, values[name]) for name in _PARAMETERS if values.get(name)}

@@ -8,14 +8,15 @@ jobs but lacks the admin scope.
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import job_reasons, lost_files
-from anvilmq.tooling.action_pages import FilterRequest
+from anvilmq.tooling import job_reasons, lost_files, retry_plans
+from anvilmq.tooling.action_pages import ActionPages, ActionResult, FilterRequest
 from anvilmq.tooling.flow_steps import RUNNING_STATES
 from anvilmq_cli import exits
 from anvilmq_cli.calls.bulk_actions import (
@@ -28,6 +29,7 @@ from anvilmq_cli.calls.bulk_actions import (
 )
 from anvilmq_cli.calls.paging import pages
 from anvilmq_cli.jobs import filters
+from anvilmq_cli.output import planned_runs
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.output.printer import Format
 from anvilmq_proto.v1 import types_pb2 as types
@@ -66,6 +68,7 @@ class Action(NamedTuple):
         children_first: Whether a job in a flow must be processed after its descendants.
         resumed_job: Returns the ID of the job that the action resumes, if that is not the matching
             job itself.
+        plan: Describes what the action would do to one job, or raises the error that it would.
     """
 
     name: str
@@ -75,6 +78,7 @@ class Action(NamedTuple):
     request: Callable[..., FilterRequest]
     children_first: bool = False
     resumed_job: Callable[[Admin, str], Awaitable[str]] | None = None
+    plan: Callable[[Admin, str], Awaitable[str]] | None = None
 
 
 def cancel(reason: str, *, force: bool = False) -> Action:
@@ -114,13 +118,20 @@ def retry(
     warn: Callable[[str], None],
 ) -> Action:
     """Return the action that retries jobs. Children go first so that their parents wait for them again."""
+    advice = "use `anvilmq flow retry --from` with the step"
+
+    async def plan(admin: Admin, job_id: str) -> str:
+        request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
+        await lost_files.check(admin, request, retry_from=advice)
+        response = await retry_plans.fetch(admin, request)
+        for warning in response.warnings:
+            warn(f"warning: job {job_id}: {warning}")
+        names = [retry_plans.name_of(step) for step in retry_plans.steps_to_run(response)]
+        return f"{retry_plans.list_names(names) or 'no step'} would run"
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
         """Retry one job and pass on its warnings, and return its outcome and the number of jobs affected."""
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        advice = "use `anvilmq flow retry --from` with the step"
-        # Refuse the retry if it needs files from a workspace that has been deleted. The error then
-        # gives `advice`, followed by the step to retry from.
         await lost_files.check(admin, request, retry_from=advice)
         response = await admin.retry_job(request)
         if response.pinned_templates:
@@ -135,7 +146,8 @@ def retry(
     request = partial(
         RetryJobsRequest, reset_attempts=reset_attempts, skip_compensated=skip_compensated
     )
-    return Action("retry", outcomes, (types.JOB_STATE_FAILED,), act, request, children_first=True)
+    states = (types.JOB_STATE_FAILED,)
+    return Action("retry", outcomes, states, act, request, children_first=True, plan=plan)
 
 
 def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], None]) -> Action:
@@ -222,14 +234,14 @@ class ActionRunner:
         self._compensated: set[str] = set()
         self._handled: set[str] = set()
         self._reported_reasons: set[str] = set()
+        self._preview = ActionResult()
 
     async def by_id(self, job_ids: Iterable[str], *, dry_run: bool) -> int:
         """Process the given jobs and return the exit code. Missing and skipped jobs do not stop the others."""
         unique_ids = list(dict.fromkeys(job_ids))
         if dry_run:
-            self._cli.terminal.note(
-                f"up to {count_text(len(unique_ids))} would be {self._report.success}"
-            )
+            count = await self._print_plans(unique_ids)
+            self._cli.terminal.note(f"up to {count_text(count)} would be {self._report.success}")
             return exits.SUCCESS
         # IDs increase over time and parents are created first, so descending order puts children
         # before parents.
@@ -243,6 +255,24 @@ class ActionRunner:
         code = self._report.finish()
         return exits.NOT_FOUND if self._missing else code
 
+    async def _print_plans(self, job_ids: list[str]) -> int:
+        """Print what the action would do to each job, if it can tell, and return the number that it may change."""
+        count = len(job_ids)
+        if self._action.plan is None:
+            return count
+        for job_id in job_ids:
+            try:
+                description = await self._action.plan(self._admin, job_id)
+            except (errors.Unimplemented, errors.PermissionDenied):
+                break  # The broker is too old for a plan, or the token is not allowed one.
+            except (errors.NotFound, errors.FailedPrecondition) as error:
+                self._cli.terminal.error(f"warning: skipping job {job_id}: {describe_error(error)}")
+                count -= 1
+            else:
+                if self._cli.printer.format.is_table:
+                    self._cli.terminal.out(f"{job_id}: {description}")
+        return count
+
     async def by_filter(self, flags: FilterFlags, *, ask: bool, dry_run: bool) -> int:
         """Process the jobs that match the filters and return the exit code."""
         job_filter = filters.from_flags(flags, self._cli.now_ms())
@@ -253,14 +283,15 @@ class ActionRunner:
             request
         )
         if count is None:
-            return await self._one_by_one(job_filter, ask=ask, dry_run=dry_run)
-        if not self._confirm(count, ask=ask, dry_run=dry_run):
+            return await self._one_by_one(request, ask=ask, dry_run=dry_run)
+        if not self._confirm(count, self._preview.skipped, ask=ask, dry_run=dry_run):
             return exits.SUCCESS
         await self._report.run(self._admin, request, count)
         return self._report.finish()
 
-    def _confirm(self, matches: int, *, ask: bool, dry_run: bool, is_capped: bool = False) -> bool:
-        skipped = len(self._compensated) + len(self._handled)
+    def _confirm(
+        self, matches: int, skipped: int, *, ask: bool, dry_run: bool, is_capped: bool = False
+    ) -> bool:
         count = max(matches - skipped, 0)
         if skipped and not (count or is_capped or dry_run):
             return True  # The action changes nothing, and reports the jobs that it skips.
@@ -302,7 +333,23 @@ class ActionRunner:
             )
         self._report.warn_of_compensated(result.compensated if dry_run else ())
         self._compensated, self._handled = set(result.compensated), set(result.handled)
+        self._preview = result
+        self._print_preview(dry_run=dry_run)
         return None if self._cli.printer.format is Format.NAME else result.processed
+
+    def _print_preview(self, *, dry_run: bool) -> None:
+        """Say which runs the broker will skip. In a dry run, also print its plans and warnings."""
+        terminal = self._cli.terminal
+        printer = self._cli.printer
+        runs = self._preview.runs
+        if dry_run and printer.format.is_table:
+            planned_runs.print_runs(terminal, runs)
+        elif dry_run and runs and printer.format is not Format.NAME:
+            printer.value([printer.as_json(run) for run in runs])
+        planned_runs.warn_of_skipped(terminal, runs)
+        if dry_run:
+            for warning in self._preview.warnings:
+                terminal.error(f"warning: {warning}")
 
     async def _count_on_broker(self, request: FilterRequest) -> int | None:
         """Return the number of matches, or None if the jobs must be processed one by one."""
@@ -322,24 +369,60 @@ class ActionRunner:
         except (errors.Unimplemented, errors.PermissionDenied):
             return None
 
-    async def _one_by_one(self, job_filter: JobFilter, *, ask: bool, dry_run: bool) -> int:
+    async def _one_by_one(self, by_filter: FilterRequest, *, ask: bool, dry_run: bool) -> int:
         """Confirm the action, apply it to each matching job, and return the exit code."""
+        job_filter = by_filter.filter
         first_page = await self._admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=1))
         is_capped = first_page.total_is_capped
-        if not self._confirm(first_page.total, ask=ask, dry_run=dry_run, is_capped=is_capped):
+        count = first_page.total
+        skipped = len(self._compensated) + len(self._handled)
+        if self._preview.runs:
+            count = self._preview.processed
+            skipped = self._preview.skipped
+            is_capped = False
+        if not self._confirm(count, skipped, ask=ask, dry_run=dry_run, is_capped=is_capped):
             return exits.SUCCESS
+        # A retry by ID may do more to a graph than the filter selects, so the broker applies the
+        # filter to each of those flows.
+        graph_flows = {run.flow_id for run in self._preview.runs}
+        for flow_id in sorted(graph_flows):
+            await self._process_flow(by_filter, flow_id)
         # Paging from newest to oldest terminates even while jobs are being added. It also lists
         # children before their parents.
         request = ListJobsRequest(filter=job_filter)
         with self._report.progress(None if is_capped else first_page.total) as progress:
             async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None):
-                batches: Iterable[Sequence[types.Job]] = [page.jobs]
+                jobs = [job for job in page.jobs if job.flow_id not in graph_flows]
+                batches: Iterable[Sequence[types.Job]] = [jobs]
                 if self._action.children_first:
-                    batches = _children_first_batches(page.jobs)
+                    batches = _children_first_batches(jobs)
                 for batch in batches:
                     await self._process([job.job_id for job in batch], report_all=False)
                     progress.add(len(batch))
         return self._report.finish()
+
+    async def _process_flow(self, by_filter: FilterRequest, flow_id: str) -> None:
+        """Let the broker apply a request to one flow, and print the IDs of the matching jobs that it changed."""
+        request = copy.deepcopy(by_filter)
+        request.filter.flow_id = flow_id
+        before = await self._finish_times(request.filter)
+        action = ActionPages(request)
+        while action.more:
+            await action.send(self._admin)
+        self._report.counts[self._report.success] += action.result.changed
+        self._report.counts[SKIPPED] += action.result.skipped
+        after = await self._finish_times(request.filter)
+        for job_id, finished_at_ms in before.items():
+            if after.get(job_id) != finished_at_ms:
+                self._cli.terminal.out(job_id)
+
+    async def _finish_times(self, job_filter: JobFilter) -> dict[str, int]:
+        request = ListJobsRequest(filter=job_filter)
+        return {
+            job.job_id: job.finished_at_ms
+            async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None)
+            for job in page.jobs
+        }
 
     async def _process(self, job_ids: list[str], *, report_all: bool) -> None:
         semaphore = asyncio.Semaphore(CONCURRENCY)

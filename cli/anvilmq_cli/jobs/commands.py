@@ -236,6 +236,9 @@ async def retry(
     handled, such as an optional step of a completed flow, and a job whose durable handler ran steps after its failure,
     which may have undone earlier steps. The exit code is 4 if any job is skipped.
 
+    In a graph, --error and --error-group retry only the steps that had that error, and the steps after them. A filter
+    never reopens a rejected approval. --dry-run lists each run with its time and its steps.
+
     In a flow, a retried parent waits for the children that are retried with it. Use `flow retry` to retry a whole
     flow.
 

@@ -316,6 +316,9 @@ test("a retry can be planned, and can mark several steps as done", async (t) => 
     [["pay.2", false]],
   );
   await assert.rejects(run.retry({ done: ["pay.1", ""] }), /options\.done\[1\]/);
+  await assert.rejects(run.retry({ results: { "pay.1": 5 }, result: 1 }), /done_results_json/);
+  await run.retry({ results: { "pay.1": 5, "pay.2": 6 } });
+  await assert.rejects(run.retry({ results: { "pay.1": 5, "pay.2": 7 } }), /'pay\.2'.*another result/);
   await run.retry({ done: ["pay.1", "pay.2"] });
   assert.deepEqual(await run.planRetry(), []);
 });

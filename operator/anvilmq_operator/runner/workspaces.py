@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import itertools
 import weakref
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,14 +21,14 @@ from google.protobuf.message import Message
 from anvilmq import Anvil, errors
 from anvilmq.manifests.workspaces import describe_sharing
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods import attempt, lineage, workspace_scope
+from anvilmq.pods import attempt, lineage, workspace_records, workspace_scope
 from anvilmq.pods import workspace as pod_workspace
 from anvilmq.pods.handlers import Handler
 from anvilmq.pods.lineage import Lineage
 from anvilmq.pods.notes import Notes, parse_progress
 from anvilmq.pods.workspace_scope import Scope
 from anvilmq.tooling.paging import all_pages
-from anvilmq.tooling.pod_progress import SCOPE_KEY, WORKSPACE_KEY
+from anvilmq_common.workspaces import DEFAULT_KEEP_FAILED_S
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import pods
@@ -52,7 +51,6 @@ Response = TypeVar("Response", bound=Message)
 _CLAIM: Final = "PersistentVolumeClaim"
 _LOCKS: Final = weakref.WeakValueDictionary[str, asyncio.Lock]()
 """Makes the steps of a scope that start together wait for the first one to create the claim."""
-_DEFAULT_KEEP_FAILED_S: Final = 86_400
 _CREATION_LOCK: Final = "any scope"
 """The key in `_LOCKS` that lets only one scope create its owner and claim at a time. It is not a valid ID."""
 
@@ -109,6 +107,7 @@ class StepWorkspace:
             raise HandlerFailed(problem, permanent=True)
         previous_claim_uid = self._notes.progress.workspace
         path = handler.workspace.mount_path
+        records: list[ReportProgressRequest] = []  # A replaced Job has stored them already.
         if is_replacement and previous_claim_uid:
             claim = await self._require_claim(previous_claim_uid)
         else:
@@ -119,13 +118,19 @@ class StepWorkspace:
             self._scope_id = scope.id
             # Steps that start together wait for the first one to create the claim.
             async with _LOCKS.setdefault(scope.id, asyncio.Lock()):
-                claim = await self._provide(job, scope, path, since)
+                owner, claim = await self._provide(job, scope, path, since)
+            keep_s = _keep_failed_s(owner["metadata"])
+            records = workspace_records.for_step(scope, nodes).requests(
+                claim["metadata"]["uid"], keep_s
+            )
         self._mount(job, path, claim["spec"]["accessModes"])
         job["metadata"]["labels"] |= {
             pod_workspace.SCOPE: self._scope_id,
             render.CLAIM_UID: claim["metadata"]["uid"],
         }
-        await self._record(claim["metadata"]["uid"], [node.root.job for node in nodes])
+        for request in records:
+            await self._call(ReportProgressResponse, request)
+        await self._record_in_step(claim["metadata"]["uid"], nodes[-1].root.job.job_id)
 
     async def start_problem(self, job: Live, since: float) -> str:
         """Return why a Job's claim is not bound, or an empty string if no problem is known.
@@ -175,32 +180,16 @@ class StepWorkspace:
         except model.Malformed as error:
             raise HandlerFailed(str(error), permanent=True) from None
 
-    async def _record(self, uid: str, nodes: Sequence[types.Job]) -> None:
-        """Save the claim's UID in the broker, so that later steps can detect a replaced claim.
-
-        The UID is stored in the step's progress. Retention may delete the step's job before the
-        flow ends, so it is also stored in the enclosing loops and nested runs of the same scope.
-        `nodes` is the path from the flow's root down to the step.
-        """
+    async def _record_in_step(self, uid: str, step_id: str) -> None:
+        """Save the claim's UID as the step's progress, so that later steps can detect a replaced claim."""
         progress = self._notes.progress
         is_private = self._scope_id != self._flow_id
         progress.workspace = uid
         progress.scope = self._scope_id if is_private else msgspec.UNSET
         self._notes.save()
-        record = {WORKSPACE_KEY: uid}
-        step = nodes[-1]
-        ancestors = list(nodes[1:-1])  # Outermost first, without the root.
-        if is_private:
-            record[SCOPE_KEY] = self._scope_id
-            # Skip the ancestors above the nested run, which do not use its private workspace.
-            ancestors = list(
-                itertools.dropwhile(lambda node: node.job_id != self._scope_id, ancestors)
-            )
-        loops_and_templates = {node.job_id: record for node in ancestors if node.jobless}
-        for job_id, value in {step.job_id: progress, **loops_and_templates}.items():
-            text = msgspec.json.encode(value).decode()
-            request = ReportProgressRequest(job_id=job_id, progress_json=text, without_lease=True)
-            await self._call(ReportProgressResponse, request)
+        text = msgspec.json.encode(progress).decode()
+        request = ReportProgressRequest(job_id=step_id, progress_json=text, without_lease=True)
+        await self._call(ReportProgressResponse, request)
 
     async def _require_claim(self, uid: str) -> Live:
         """Return the claim with this UID. Raises HandlerFailed if it was deleted or replaced."""
@@ -211,8 +200,10 @@ class StepWorkspace:
             )
         return claim
 
-    async def _provide(self, job: Live, scope: Scope, path: str, since: float | None) -> Live:
-        """Return the scope's claim, and create it if it is missing.
+    async def _provide(
+        self, job: Live, scope: Scope, path: str, since: float | None
+    ) -> tuple[Live, Live]:
+        """Return the owner Job and the claim of a scope, and create them if they are missing.
 
         The first call checks that no earlier step left its files on a different claim. It then
         labels the owner Job with the claim's UID, so that later calls can skip the check.
@@ -234,7 +225,7 @@ class StepWorkspace:
                 checked_uid = owner["metadata"]["labels"].get(render.CLAIM_UID)
                 if checked_uid == _usable_claim_uid(owner, claim):
                     await self._warn_of_sharing(owner, scope)
-                    return claim
+                    return owner, claim
         return await self._prepare_claim(job, scope, path, owner, claim)
 
     async def _prepare_claim(
@@ -244,8 +235,8 @@ class StepWorkspace:
         path: str,
         owner: Live | None,
         claim: Live | None,
-    ) -> Live:
-        """Check that no step's files are on a lost claim, and return the scope's claim.
+    ) -> tuple[Live, Live]:
+        """Check that no step's files are on a lost claim, and return the scope's owner Job and claim.
 
         `owner` and `claim` are None if they do not exist, and a missing claim is created. The owner
         is labelled with the claim's UID to show that the check has passed. `job` is the manifest of
@@ -263,12 +254,13 @@ class StepWorkspace:
         has_unusable_claim = bool(claim) and not usable_uid
         if has_unusable_claim or (owner and pods.is_deleting(owner)):
             raise NotReady(f"waiting for the deletion of the earlier claim {self._name}")
-        claim = claim or await self._create_claim(job, scope, path, owner)
+        if not owner or not claim:
+            owner, claim = await self._create_claim(job, scope, path, owner)
         # Record the outermost run that declares the workspace, for `_warn_of_sharing`.
         first_user = scope.declarations[0].node_id if scope.declarations else ""
         labels = {render.CLAIM_UID: claim["metadata"]["uid"], render.FIRST_USER: first_user}
         await self._cluster.patch_job(self._name, labels)
-        return claim
+        return owner, claim
 
     async def _warn_of_sharing(self, owner: Live, scope: Scope) -> None:
         """Warn if a nested run's workspace size is ignored because it shares another run's claim.
@@ -353,8 +345,10 @@ class StepWorkspace:
                     f"claim {self._name} was deleted, and Job {metadata['name']} may still be using it"
                 )
 
-    async def _create_claim(self, job: Live, scope: Scope, path: str, owner: Live | None) -> Live:
-        """Create the claim, and its owner if there is none.
+    async def _create_claim(
+        self, job: Live, scope: Scope, path: str, owner: Live | None
+    ) -> tuple[Live, Live]:
+        """Create the claim, and its owner if there is none. Return the owner and the claim.
 
         The owner counts toward the namespace's quota of Jobs, so a dry run checks that there is
         still room for the step's Job. If the dry run or the claim is refused, the owner is deleted.
@@ -369,7 +363,7 @@ class StepWorkspace:
             owner = owner or await self._create(render.owner(job, scope.id, workspace, template))
             try:
                 await self._require_admission(job)
-                return await self._create(render.claim(scope.id, workspace, owner))
+                return owner, await self._create(render.claim(scope.id, workspace, owner))
             except (NotReady, KubeError):
                 await self._cluster.delete_job(owner["metadata"], "Background")
                 raise
@@ -417,6 +411,12 @@ def _usable_claim_uid(owner: Live | None, claim: Live | None) -> str:
         return ""
     uid: str = claim["metadata"]["uid"]
     return uid
+
+
+def _keep_failed_s(owner: Live) -> int:
+    """Return how long a workspace outlives a failed run, given the metadata of its owner Job."""
+    keep = owner["labels"].get(render.KEEP_FAILED, "")
+    return int(keep) if keep.isdecimal() else DEFAULT_KEEP_FAILED_S
 
 
 def _is_intact(claim: Live, uid: str) -> bool:
@@ -479,9 +479,8 @@ async def _has_expired(
     """
     labels = owner["labels"]
     now_ms = cluster.clock.wall_ms()
-    keep = labels.get(render.KEEP_FAILED, "")
     missing_since = labels.get(render.MISSING_SINCE, "")
-    keep_s = int(keep) if keep.isdecimal() else _DEFAULT_KEEP_FAILED_S
+    keep_s = _keep_failed_s(owner)
     try:
         run = await cleaner.fetch(scope_id)
     except (errors.NotFound, errors.InvalidArgument):

@@ -476,8 +476,26 @@ class RetryJobsRequest(_message.Message):
     skip_compensated: bool
     def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., keep_attempts: bool = ..., skip_compensated: bool = ...) -> None: ...
 
+class PlannedRun(_message.Message):
+    __slots__ = ("flow_id", "name", "run_time_ms", "steps", "step_count", "skip_reason", "time_zone")
+    FLOW_ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    RUN_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    STEP_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SKIP_REASON_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    flow_id: str
+    name: str
+    run_time_ms: int
+    steps: _containers.RepeatedScalarFieldContainer[str]
+    step_count: int
+    skip_reason: str
+    time_zone: str
+    def __init__(self, flow_id: _Optional[str] = ..., name: _Optional[str] = ..., run_time_ms: _Optional[int] = ..., steps: _Optional[_Iterable[str]] = ..., step_count: _Optional[int] = ..., skip_reason: _Optional[str] = ..., time_zone: _Optional[str] = ...) -> None: ...
+
 class RetryJobsResponse(_message.Message):
-    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings")
+    __slots__ = ("retried_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "planned_runs")
     class SkipReasonsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -493,6 +511,7 @@ class RetryJobsResponse(_message.Message):
     COMPENSATED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
     HANDLED_JOB_IDS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    PLANNED_RUNS_FIELD_NUMBER: _ClassVar[int]
     retried_count: int
     skipped_count: int
     more: bool
@@ -501,7 +520,8 @@ class RetryJobsResponse(_message.Message):
     compensated_job_ids: _containers.RepeatedScalarFieldContainer[str]
     handled_job_ids: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    planned_runs: _containers.RepeatedCompositeFieldContainer[PlannedRun]
+    def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ...) -> None: ...
 
 class RedriveJobsRequest(_message.Message):
     __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated")

@@ -296,7 +296,7 @@ async def retry(
     client: Client,
     flow_id: str,
     reset_attempts: bool,
-    done: str | Sequence[str] = "",
+    done: str | Sequence[str] | Mapping[str, object] = "",
     result: object = ...,
 ) -> int:
     """Retry a flow's failed jobs and return their number.
@@ -314,11 +314,13 @@ async def retry(
             flow_id,
             job_reasons.later_steps(response.later_steps),
         )
+    for warning in response.warnings:
+        _log.warning("retry_warning: flow %s: %s", flow_id, warning)
     return response.retried_count
 
 
 async def plan_retry(
-    client: Client, flow_id: str, done: str | Sequence[str], result: object
+    client: Client, flow_id: str, done: str | Sequence[str] | Mapping[str, object], result: object
 ) -> pb.PlanRetryResponse:
     """Ask the broker which jobs `retry` would reset, without changing the flow.
 
@@ -328,18 +330,30 @@ async def plan_retry(
     return await retry_plans.fetch(Admin(client.transport()), _retry_request(flow_id, done, result))
 
 
-def _retry_request(flow_id: str, done: str | Sequence[str], result: object) -> pb.RetryFlowRequest:
+def _retry_request(
+    flow_id: str, done: str | Sequence[str] | Mapping[str, object], result: object
+) -> pb.RetryFlowRequest:
     """Build the request to retry a flow.
 
     `done` names the steps to record as completed. `result` is `...` if it was omitted, because None
     is a valid result.
     """
     request = pb.RetryFlowRequest(flow_id=flow_id)
+    if isinstance(done, Mapping):
+        if result is not ...:
+            raise TypeError("result: cannot be combined with a mapping in done; put it there")
+        results = {name: _result_json(value, f"done[{name!r}]") for name, value in done.items()}
+        retry_plans.set_done(request, list(results), results)
+        return request
     if done:
         retry_plans.set_done(request, [done] if isinstance(done, str) else done)
-    if isinstance(result, bytes | bytearray | memoryview):
-        raise TypeError("result: must be a JSON value, got bytes; decode them first")
     if result is not ...:
-        encoded, _ = _codec.encode(result)
-        request.done_result_json = encoded.decode()
+        request.done_result_json = _result_json(result, "result")
     return request
+
+
+def _result_json(value: object, argument: str) -> str:
+    if isinstance(value, bytes | bytearray | memoryview):
+        raise TypeError(f"{argument}: must be a JSON value, got bytes; decode them first")
+    encoded, _ = _codec.encode(value)
+    return encoded.decode()

@@ -62,6 +62,7 @@ _FIELDS_OF_FEATURE: Final = {
     "retry_plans": "RetryFlowRequest.done_steps PlanRetryRequest.flow PlanRetryRequest.job",
     "run_limits": "FlowTemplate.concurrency",
     "run_times": "RunFlowTemplateRequest.run_time_ms RunFlowTemplateRequest.time_zone",
+    "safe_retries": "RetryFlowRequest.done_results_json",
     "scheduler_deadlines": "SchedulerSpec.overdue_after_ms SchedulerSpec.latest_waits",
     "stopped_handlers": "Settlement.timed_out",
     "strict_rate_limits": "RateLimit.strict",
@@ -79,6 +80,7 @@ _DESCRIPTIONS: Final = {
     **dict.fromkeys(("done_step", "done_result_json"), "marking a step as done"),
     **dict.fromkeys(("created_after_at_ms", "created_before_at_ms"), "listing flows by time"),
     "done_steps": "marking several steps as done",
+    "done_results_json": "giving results to several steps",
     "tick_at_ms": "backfill",
     **dict.fromkeys(("run_time_ms", "time_zone"), "setting a run's time or time zone"),
     **dict.fromkeys(

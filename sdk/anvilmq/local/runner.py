@@ -20,11 +20,12 @@ from anvilmq.local.steps import DefinedHandler
 from anvilmq.local.stubs import Stubs
 from anvilmq.manifests.resources import FLOW_TEMPLATE, Malformed
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods import delivery, workspace, workspace_scope
+from anvilmq.pods import delivery, workspace, workspace_records, workspace_scope
 from anvilmq.pods.attempt import JOB_NAME, AttemptId
 from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Http, Pool
 from anvilmq.pods.notes import Notes
+from anvilmq.pods.workspace_records import Recording
 from anvilmq.runner.output import LogWriter
 from anvilmq.tooling.connection import Clock
 from anvilmq_proto.v1 import types_pb2
@@ -35,11 +36,18 @@ _POD_SUFFIX: Final = "local"
 
 
 class Workspace(NamedTuple):
-    """The volume of a flow or of a private nested run."""
+    """The volume of a flow or of a private nested run.
+
+    Attributes:
+        recording: The records to store for the step that needs the volume.
+        started_at_ms: When that step started.
+    """
 
     flow_id: str
     scope_id: str
     keep_failed_s: int
+    recording: Recording
+    started_at_ms: int
 
 
 class Containers(Protocol):
@@ -216,7 +224,13 @@ class Runner:
             workspace.mount(pod, scope.id, handler.workspace.mount_path, is_shared=is_shared)
         except Malformed as error:
             raise HandlerFailed(str(error), permanent=True) from None
-        return Workspace(attempt.job.flow_id, scope.id, settings.keep_failed_seconds)
+        return Workspace(
+            attempt.job.flow_id,
+            scope.id,
+            settings.keep_failed_seconds,
+            workspace_records.for_step(scope, attempt.nodes),
+            self._clock.now_ms(),
+        )
 
     async def _find_template(self, name: str) -> dict[str, Any] | None:
         """Return a FlowTemplate from the manifests in the shape of a Kubernetes object, or None if it is missing."""

@@ -7,7 +7,8 @@ from typing import Final
 import msgspec
 
 from anvilmq.context import Job
-from anvilmq.tooling.pod_progress import POD_KEY, SCOPE_KEY, WORKSPACE_KEY
+from anvilmq.tooling.pod_progress import POD_KEY
+from anvilmq_common.workspaces import SCOPE_KEY, WORKSPACE_KEY
 
 _MAX_WARNINGS: Final = 100
 

@@ -40,7 +40,7 @@ class ActionResult(msgspec.Struct, frozen=True):
 
     Attributes:
         changed: The number of jobs that were changed, including deleted descendants. In a dry run,
-            it is the number of matching jobs.
+            it is the number of matching jobs, or for a retry the number that it would reset.
         signalled: The number of active jobs whose workers were asked to stop.
         skipped: The number of matching jobs that were left unchanged.
         skip_reasons: An example message for each reason that caused a job to be skipped, such as
@@ -51,6 +51,7 @@ class ActionResult(msgspec.Struct, frozen=True):
             because their workflows have handled the failure.
         warnings: The broker's warnings about a retry or redrive, such as that a job runs outside a
             concurrency limit.
+        runs: In a dry run of a retry, the selected runs of graphs, with the steps that would run.
     """
 
     changed: int = 0
@@ -60,6 +61,7 @@ class ActionResult(msgspec.Struct, frozen=True):
     compensated: list[str] = []
     handled: list[str] = []
     warnings: list[str] = []
+    runs: list[job.PlannedRun] = []
 
     @property
     def processed(self) -> int:
@@ -93,4 +95,5 @@ class ActionPages:
             warnings=list(
                 dict.fromkeys([*self.result.warnings, *getattr(response, "warnings", ())])
             ),
+            runs=[*self.result.runs, *getattr(response, "planned_runs", ())],
         )

@@ -1,33 +1,25 @@
-"""Refuses a retry that needs files from a workspace that was deleted when its run succeeded."""
+"""Refuses a retry that needs files from a workspace that was deleted when its run succeeded.
+
+A broker with the "safe_retries" feature makes this check itself, and a wider one. This module
+protects the users of older brokers.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
 from anvilmq.tooling import flow_steps, paging, pod_progress, proto_values, retry_plans
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import FlowTree, RetryFlowRequest
 from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest, RetryJobRequest
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
 
-
-async def check_retry(admin: Admin, job_id: str, *, retry_from: str) -> None:
-    """Raise FailedPrecondition if retrying from a step would need files from a deleted workspace.
-
-    That is the case if the retry repeats some of the steps that used the workspace, but not all of
-    them.
-
-    Args:
-        admin: The connection to the broker.
-        job_id: The step to retry from.
-        retry_from: How the error tells the user to retry from another step, such as "use --from".
-            That step's path is appended.
-    """
-    await check(admin, RetryJobRequest(job_id=job_id), retry_from=retry_from)
+_FEATURE: Final = "safe_retries"
 
 
 async def check(
@@ -48,6 +40,8 @@ async def check(
     is_job_retry = isinstance(request, RetryJobRequest)
     target_id = request.job_id if isinstance(request, RetryJobRequest) else request.flow_id
     try:
+        if _FEATURE in (await admin.get_server_info(GetServerInfoRequest())).features:
+            return
         planned_ids = await _completed_steps_in_plan(admin, request)
         if planned_ids is None and not is_job_retry:
             return  # The broker has no list, and a guess needs one job to start from.

@@ -6,26 +6,21 @@ from typing import Final
 
 import msgspec
 
+from anvilmq_common.workspaces import parse_use
+
 POD_KEY: Final = "anvilmq.io/pod"
-WORKSPACE_KEY: Final = "anvilmq.io/workspace"
-SCOPE_KEY: Final = "anvilmq.io/workspace-scope"
 
 
 class _Progress(msgspec.Struct):
     pod: str = msgspec.field(name=POD_KEY)
 
 
-class _Workspace(msgspec.Struct):
-    claim_uid: str = msgspec.field(name=WORKSPACE_KEY)
-    scope: str = msgspec.field(default="", name=SCOPE_KEY)
-
-
 def workspace_owner(progress_json: str, flow_id: str) -> str:
     """Return the ID of the flow or nested run whose workspace the job has used, or an empty string."""
-    try:
-        return msgspec.json.decode(progress_json, type=_Workspace).scope or flow_id
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    use = parse_use(progress_json)
+    if use is None:
         return ""
+    return use.scope or flow_id
 
 
 def pod_name(progress_json: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from anvilmq_proto.v1 import types_pb2 as types
@@ -31,18 +31,27 @@ async def fetch(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> Pl
     return await admin.plan_retry(PlanRetryRequest(job=request))
 
 
-def set_done(request: RetryFlowRequest, steps: Sequence[str]) -> None:
+def set_done(
+    request: RetryFlowRequest, steps: Sequence[str], results: Mapping[str, str] | None = None
+) -> None:
     """Set the steps that a retry marks as done instead of running them.
 
-    A single step goes into `done_step`, because older brokers do not know the list `done_steps`.
+    A single step and its result go into `done_step` and `done_result_json`, because older brokers
+    do not know the fields for several.
+
+    Args:
+        results: The result of any of the steps as JSON, by its name.
     """
     distinct = list(dict.fromkeys(steps))
+    results = results or {}
     # Send an empty name in `done_steps`, because the broker would read an empty `done_step` as
     # unset and ignore it.
     if len(distinct) == 1 and distinct[0]:
         request.done_step = distinct[0]
+        request.done_result_json = results.get(distinct[0], "")
     else:
         request.done_steps.extend(distinct)
+        request.done_results_json.update(results)
 
 
 def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:

@@ -4,8 +4,11 @@ import json
 
 import pytest
 
-from tests.e2e.kubernetes import file_pipeline, pools
+from anvilmq import errors
+from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
+from tests.e2e.kubernetes import file_pipeline, plugin, pools
 from tests.e2e.kubernetes.resources import CLAIM, resource
+from tests.e2e.kubernetes.waiting import wait_until
 
 pytestmark = pytest.mark.deployed
 
@@ -46,4 +49,49 @@ def test_each_item_of_a_loop_reads_its_own_file_from_a_private_workspace(kubectl
     )
     with pools.connected(kubectl) as app:
         assert app.handle(file_pipeline.flow_id(kubectl, "week")).result_sync(timeout=pools.WAIT) == {"days": days}
+    file_pipeline.wait_until_nothing_remains(kubectl)
+
+
+@pytest.mark.thorough
+def test_late_retry_is_refused_instead_of_loading_an_empty_workspace(kubectl):
+    def pod(script):
+        spec = {"securityContext": {"fsGroup": 65532}, "containers": [pools.container(script)]}
+        return {"pod": {"spec": spec}, "resultFrom": "LastLineText"}
+
+    steps = [
+        {"name": "download", "forEach": ["eu", "us"], "job": pod("mktemp /workspace/rows.XXXXXX")},
+        {"name": "approve", "dependsOn": ["download"], "signal": {}},
+        {"name": "load", "dependsOn": ["approve"], "job": pod("echo files: $(ls /workspace | grep -c rows)")},
+    ]
+    kubectl.apply(
+        resource("Queue", "flowtemplate-import", {"retention": {"completedSeconds": 60}}),
+        resource("FlowTemplate", "import", {"steps": steps, "workspace": {"size": "1Mi", "keepFailedSeconds": 1}}),
+        resource("FlowRun", "friday", {"templateRef": {"name": "import"}}),
+    )
+    flow_id = file_pipeline.flow_id(kubectl, "friday")
+    with pools.connected(kubectl) as app:
+        flow = app.handle(flow_id)
+
+        def wait_for_approval():
+            wait_until(lambda: plugin.jobs_of(app, flow_id)["approve"].started_at_ms, "the approval waits", pools.WAIT)
+
+        def items_of(loop_id):
+            request = GetFlowRequest(job_id=loop_id, depth=1)
+            return app.client.call(GetFlowResponse, request, timeout_s=60).result().root.children
+
+        wait_for_approval()
+        plugin.anvilmq(kubectl, "flow reject friday")
+        file_pipeline.wait_until_nothing_remains(kubectl)
+        loop_id = plugin.jobs_of(app, flow_id)["download"].job_id
+        wait_until(lambda: not items_of(loop_id), "retention has removed the items", 180)
+
+        for option in ("--dry-run", ""):
+            assert "use --from download" in plugin.run(kubectl, f"flow retry friday {option} --timeout 60s", code=4)
+        with pytest.raises(errors.JobStateConflict, match="needs files from a workspace"):
+            flow.retry_sync()
+
+        plugin.anvilmq(kubectl, "flow retry friday --from download")
+        wait_for_approval()
+        plugin.anvilmq(kubectl, "flow approve friday")
+        assert flow.result_sync(timeout=pools.WAIT) == {"load": "files: 2"}
     file_pipeline.wait_until_nothing_remains(kubectl)

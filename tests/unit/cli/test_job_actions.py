@@ -65,7 +65,7 @@ def test_yes_is_required_without_a_terminal(shell, broker):
 
 @pytest.mark.parametrize("verb", ["cancel", "retry", "rm"])
 def test_dry_run_with_ids_changes_nothing(shell, broker, verb):
-    job_ids = broker.add_failed(), broker.add()
+    job_ids = broker.add_failed(), broker.add_failed()
     before = broker.jobs()
     assert shell.run(f"job {verb} --dry-run", *job_ids).err.startswith("up to 2 jobs would be ")
     assert broker.jobs() == before

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from anvilmq_broker.gateway import features
+from anvilmq_broker.store.handlers.managing import lost_workspaces
 
 TEMPLATES = """
 name: site
@@ -23,6 +24,18 @@ steps:
 - {name: right, job: {queue: mail, name: right}}
 - {name: join, dependsOn: [left, right], job: {queue: mail, name: join}}
 """
+
+
+@pytest.fixture(autouse=True, params=["broker", "client"])
+def checked_by(request, monkeypatch):
+    """Run each test with the broker's own check, and with the client's check for a broker that has none."""
+    if request.param == "client":
+        monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"safe_retries"}))
+        monkeypatch.setattr(lost_workspaces, "check", lambda _graph, _changes: [])
+
+
+def error_of(result):
+    return result.err.strip().removesuffix(" (JOB_STATE)")
 
 
 def run(shell, broker, template, steps, *, private=False):
@@ -55,13 +68,13 @@ def test_retry_without_the_files_is_refused_and_its_remedy_works(
     before = broker.jobs()
     result = shell.run(f"flow retry {flow_id} --from {refused}")
     assert (result.code, broker.jobs()) == (4, before)
-    assert result.err.endswith(f"start a new run, or use --from {remedy}\n")
+    assert error_of(result).endswith(f"start a new run, or use --from {remedy}")
     assert shell.run(f"flow retry {flow_id} --from {remedy}").out == f"retried from {remedy}\n"
 
 
 def test_no_step_is_suggested_if_none_recreates_all_files(shell, broker):
     flow_id = run(shell, broker, "joined", 3)
-    assert shell.run(f"flow retry {flow_id} --from left").err.endswith("; start a new run\n")
+    assert error_of(shell.run(f"flow retry {flow_id} --from left")).endswith("; start a new run")
 
 
 @pytest.mark.parametrize(("steps", "step"), [(3, "notify"), (2, "publish")])
@@ -79,4 +92,4 @@ def test_retry_of_the_step_by_its_id_is_refused_too(shell, broker):
 def test_plan_is_guessed_for_an_older_broker(shell, broker, monkeypatch):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
     flow_id = run(shell, broker, "site", 3)
-    assert shell.run(f"flow retry {flow_id} --from publish").err.endswith("or use --from build\n")
+    assert error_of(shell.run(f"flow retry {flow_id} --from publish")).endswith("or use --from build")

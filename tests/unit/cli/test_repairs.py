@@ -1,5 +1,6 @@
 """Dry runs of retries, several done steps, guarded approvals, and edits of a concurrency limit."""
 
+import json
 import re
 
 import pytest
@@ -42,6 +43,64 @@ def test_several_steps_are_marked_and_repeating_the_command_changes_nothing(shel
     assert broker.jobs() == before
 
 
+def test_each_done_step_gets_its_own_result(shell, broker, flow_id):
+    assert shell.run(f"flow retry {flow_id} --done pay.1 --result 5 --done pay.2 --result 6").code == 0
+    (loop,) = [job for job in broker.jobs() if job.node_key == "pay"]
+    assert broker.job(loop.job_id).result == b'[{"ok":true},5,6]'
+
+
+def test_results_for_several_steps_need_a_newer_broker(shell, flow_id, monkeypatch):
+    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"safe_retries"}))
+    result = shell.run(f"flow retry {flow_id} --done pay.1 --result 5 --done pay.2 --result 6")
+    assert "giving results to several steps needs a newer broker" in result.err
+
+
+def test_several_flows_are_retried_although_one_is_refused(shell, broker, flow_id):
+    plain_id = broker.add_failed()
+    result = shell.run(f"flow retry {plain_id} {flow_id}")
+    assert result.out == f"{flow_id}: 6 retried\n"
+    assert result.err.startswith(f"error: skipped flow {plain_id}: ")
+    assert result.code == 3
+
+
+def test_flow_without_the_step_is_skipped_and_json_is_one_document(shell, flow_id):
+    apply(shell, "other", "")
+    other_id = shell.run("flow run other").out.strip()
+    result = shell.run(f"flow retry {other_id} {flow_id} --from pay.1 -o json")
+    assert list(json.loads(result.out)) == [flow_id]
+    assert result.err.startswith(f"error: skipped flow {other_id}: the flow has no step 'pay.1'")
+
+
+def test_dry_run_by_filter_lists_the_runs_and_has_the_count_of_the_retry(shell, flow_id):
+    plan = shell.run("job retry --queue mail --dry-run")
+    assert re.fullmatch(
+        rf"FLOW +NAME +RUN TIME +STEPS\n{flow_id} +payroll +[-0-9]+ [:0-9]+ UTC +pay.1, pay.2, approve, report\n",
+        plan.out,
+    )
+    assert plan.err == "6 jobs would be retried\n"
+    assert shell.run("job retry --queue mail --yes").out == "6 retried\n"
+
+
+def test_dry_run_by_id_lists_the_steps(shell, flow_id):
+    assert shell.run("job retry --dry-run", flow_id).out == f"{flow_id}: pay.1, pay.2, approve, report would run\n"
+
+
+@pytest.mark.parametrize("output", ["", "-o name"])
+def test_filter_leaves_a_rejected_approval_alone(shell, broker, flow_id, output):
+    shell.run(f"flow retry {flow_id} --done pay.1 --done pay.2")
+    shell.run(f"flow reject {flow_id} --reason no")
+    before = broker.jobs()
+    result = shell.run(f"job retry --queue mail --yes {output}")
+    assert f"skipping flow {flow_id}: approval 'approve' was rejected" in result.err
+    assert result.code == 4
+    assert broker.jobs() == before
+
+
+def test_filter_prints_the_ids_of_the_matching_jobs_of_a_graph(shell, flow_id):
+    failed = shell.run("job list --queue mail --state failed -o name").lines
+    assert shell.run("job retry --queue mail --yes -o name").lines == failed
+
+
 def test_other_failed_steps_are_named(shell, flow_id):
     assert shell.run(f"flow retry {flow_id} --done pay.1").err == "these failed steps run again: pay.2\n"
 
@@ -70,7 +129,7 @@ def test_dry_run_says_that_it_does_not_evaluate_conditions(shell, flow_id):
     [
         ("--from pay --from report", "--from: was given with different values"),
         ("--done pay.1 --result 1 --result 2", "--result: was given with different values"),
-        ("--done pay.1 --done pay.2 --result 1", "--result: applies to a single step; pause the later steps"),
+        ("--done pay.1 --done pay.2 --result 1", "--result: must be given once for each --done, in the same order"),
     ],
 )
 def test_options_that_would_lose_a_value_are_refused(shell, flow_id, options, message):

@@ -152,6 +152,11 @@ class Model:
             if (owners | restarted) & set(step.dependencies):
                 restarted.add(name)
         reset = targets | restarted | {name for name in owners if self.steps[name].status in FINISHED}
+        # Only a retry that names a loop runs the items that have been removed from it.
+        for name in (reset & self.steps.keys()) - restarted - {path}:
+            loop = self.steps[name]
+            if loop.status in FINISHED - {"removed"} and any(item.status == "removed" for item in loop.items):
+                return False
         if any(node.status in RUNNING and reset & {other, other.partition("/")[0]} for other, node in nodes.items()):
             return False
         for other in reset:

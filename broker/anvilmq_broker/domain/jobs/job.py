@@ -213,6 +213,11 @@ class Job(msgspec.Struct, frozen=True):
         return bool(self.graph_flags & HELD) and self.state is State.WAITING_CHILDREN
 
     @property
+    def is_graph_root(self) -> bool:
+        """Whether this is the root of a graph that is a flow of its own, or that a handler called."""
+        return bool(self.graph_flags) and (self.level == 1 or self.called)
+
+    @property
     def is_jobless(self) -> bool:
         """Whether this is a node of a graph that the broker completes without a worker."""
         return bool(self.graph_flags & JOBLESS)

@@ -131,12 +131,29 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
     skip_compensated: bool = False
 
 
+class PlannedRun(Value, frozen=True):
+    """The plan of a retry by filter for one graph's run.
+
+    Attributes:
+        steps: The paths of the first of the `step_count` steps that would run.
+        skip_reason: Why the run would be skipped, or empty if it would be retried.
+    """
+
+    flow: JobRef
+    name: str
+    run_time_ms: int
+    time_zone: str
+    steps: tuple[str, ...] = ()
+    step_count: int = 0
+    skip_reason: str = ""
+
+
 class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     """The result of a BulkBatch.
 
     Attributes:
         changed: Number of changed jobs, including descendants. In a dry run, it is the number of
-            matches.
+            matches, except that RETRY counts the jobs that it would change.
         signalled: Number of active jobs whose workers were asked to stop.
         skipped: Number of matching jobs that were left unchanged.
         skip_reasons: One example message for each error reason that caused a job to be skipped.
@@ -148,6 +165,7 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
             handled the failure.
         warnings: The distinct warnings of the retries.
         flows: The flows whose jobs were changed, for the audit log.
+        runs: In a dry run of RETRY, the selected runs of graphs.
     """
 
     changed: int = 0
@@ -159,3 +177,4 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
     handled: list[str] = []
     warnings: tuple[str, ...] = ()
     flows: tuple[JobRef, ...] = ()
+    runs: tuple[PlannedRun, ...] = ()

@@ -112,10 +112,10 @@ class CancelledFlow(msgspec.Struct, frozen=True, array_like=True, tag=117):
 
 
 class DoneSteps(Value, frozen=True):
-    """Steps to record as completed, each by its path or job ID. Only a single step can have a result."""
+    """Steps to record as completed, each by its path or job ID, and the results of some by those names."""
 
     names: tuple[str, ...]
-    result: bytes = b""
+    results: dict[str, bytes] = {}
     token_name: str = ""
 
 

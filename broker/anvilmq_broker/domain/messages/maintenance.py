@@ -58,7 +58,7 @@ class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):
 class Pruned(msgspec.Struct, frozen=True, array_like=True, tag=107):
     """The number of jobs and of rows that were deleted. `more` is true if another Prune has work to do.
 
-    `early` is the number of additional jobs that were deleted to free space.
+    `rows` also counts the jobs that were pinned for their graphs. `early` is the number of additional jobs that were deleted to free space.
     """
 
     jobs: int

@@ -108,6 +108,8 @@ def retention_rules(settings: QueueSettings) -> retention.QueueRules:
         settings.max_failed,
         retention.DEFAULT.completed_ms if completed_ms is None else completed_ms,
         retention.DEFAULT.failed_ms if failed_ms is None else failed_ms,
+        is_completed_ms_set=completed_ms is not None,
+        is_failed_ms_set=failed_ms is not None,
     )
 
 

@@ -44,12 +44,18 @@ class QueueRules(msgspec.Struct, frozen=True):
 
     Counts apply to each terminal state, and 0 means no limit. Ages are measured from when the job
     finished. The settings for failed jobs also apply to cancelled jobs.
+
+    Attributes:
+        is_completed_ms_set: Whether the queue sets that time itself, even to the default value.
+        is_failed_ms_set: The same for failed jobs.
     """
 
     max_completed: int = 10_000
     max_failed: int = 0
     completed_ms: int = _DAY
     failed_ms: int = 7 * _DAY
+    is_completed_ms_set: bool = False
+    is_failed_ms_set: bool = False
 
     def age_ms(self, state: int) -> int:
         """Return how long a job that finished in `state` is kept."""
@@ -58,6 +64,14 @@ class QueueRules(msgspec.Struct, frozen=True):
     def max_count(self, state: int) -> int:
         """Return how many jobs in `state` are kept, or 0 if there is no limit."""
         return self.max_completed if state == State.COMPLETED else self.max_failed
+
+    def has_default_age(self, state: int) -> bool:
+        """Return whether the queue sets no retention time for the jobs in `state`."""
+        return not (self.is_completed_ms_set if state == State.COMPLETED else self.is_failed_ms_set)
+
+    def has_default_count(self, state: int) -> bool:
+        """Return whether the queue keeps the default number of jobs in `state`."""
+        return self.max_count(state) == DEFAULT.max_count(state)
 
 
 DEFAULT: Final = QueueRules()

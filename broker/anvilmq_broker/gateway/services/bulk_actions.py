@@ -11,11 +11,18 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult
+from anvilmq_broker.domain.messages.admin import (
+    BulkAction,
+    BulkBatch,
+    BulkCursor,
+    BulkResult,
+    PlannedRun,
+)
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.context import Call, Context
+from anvilmq_broker.gateway.convert.common import format_job_id
 from anvilmq_broker.gateway.convert.jobs import parse_job_filter
 from anvilmq_broker.gateway.errors import Rejected, invalid
 from anvilmq_broker.gateway.services.jobs import check_retry_options
@@ -57,7 +64,22 @@ async def retry_jobs(
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RetryJobsResponse(
-        retried_count=result.changed, **_retry_skip_fields(result), **page
+        retried_count=result.changed,
+        planned_runs=map(_run_message, result.runs),
+        **_retry_skip_fields(result),
+        **page,
+    )
+
+
+def _run_message(run: PlannedRun) -> job_pb.PlannedRun:
+    return job_pb.PlannedRun(
+        flow_id=format_job_id(run.flow),
+        name=run.name,
+        run_time_ms=run.run_time_ms,
+        time_zone=run.time_zone,
+        steps=run.steps,
+        step_count=run.step_count,
+        skip_reason=run.skip_reason,
     )
 
 
@@ -195,7 +217,7 @@ async def _run(
         validate.number(request.limit, "limit", 0, limits.MAX_INTEGER), limits.MAX_ADMIN_BATCH
     )
     if limit == 0:
-        # The request has no limit. A dry run only counts jobs, so it may go beyond the usual
+        # The request has no limit. A dry run changes nothing, so it may go beyond the usual
         # maximum.
         limit = limits.MAX_INTEGER if request.dry_run else limits.MAX_ADMIN_BATCH
     started_ms = context.clock.monotonic_ms()
@@ -216,11 +238,13 @@ async def _run(
             ids=total.ids + batch.ids,
             handled=total.handled + batch.handled,
             warnings=tuple(dict.fromkeys(total.warnings + batch.warnings)),
+            runs=total.runs + batch.runs,
         )
         # Skipped jobs do not count toward the limit. Otherwise a client that repeats the call
         # without a page token could spend its whole limit on the same skipped jobs every time.
         remaining = limit - total.changed - total.signalled
-        listed_ids = len(total.ids) + len(total.handled)
+        listed_steps = sum(1 + len(run.steps) for run in total.runs)
+        listed_ids = len(total.ids) + len(total.handled) + listed_steps
         if (
             total.next is None
             or listed_ids >= _MAX_IDS

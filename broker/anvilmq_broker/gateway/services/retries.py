@@ -110,8 +110,22 @@ async def _parse_flow_retry(
 ) -> RetryFlow:
     """Validate a request to retry a flow, including any steps that it marks as done, and return the command."""
     names = _parse_done_steps(request)
-    result_json = request.done_result_json
-    if result_json:
+    results = _parse_done_results(request, names)
+    flow = await flows.find_flow(context, call, request.flow_id)
+    done = DoneSteps(names, results, _actor(call)) if names else None
+    return RetryFlow(flow, request.reset_attempts, call.allowed, done)
+
+
+def _parse_done_results(
+    request: flow_pb.RetryFlowRequest, names: tuple[str, ...]
+) -> dict[str, bytes]:
+    """Return the results of the named steps, from either `done_result_json` or `done_results_json`."""
+    if result_json := request.done_result_json:
+        if request.done_results_json:
+            raise invalid(
+                "done_results_json",
+                "cannot be combined with done_result_json; put every result in done_results_json",
+            )
         if not names:
             raise invalid(
                 "done_result_json", "requires done_step, which names the step that gets this result"
@@ -119,12 +133,20 @@ async def _parse_flow_retry(
         if len(names) > 1:
             raise invalid(
                 "done_result_json",
-                "applies to one step; omit it, or name only the step that gets it",
+                "applies to one step; give a result for each step, or name only the step that gets it",
             )
         validate.json_text(result_json, "done_result_json", limits.MAX_RESULT_BYTES)
-    flow = await flows.find_flow(context, call, request.flow_id)
-    done = DoneSteps(names, result_json.encode(), _actor(call)) if names else None
-    return RetryFlow(flow, request.reset_attempts, call.allowed, done)
+        return {names[0]: result_json.encode()}
+    results = {}
+    for name, text in request.done_results_json.items():
+        if name not in names:
+            raise invalid(
+                "done_results_json",
+                f"has a result for {name[:100]!r}, which is not in done_steps; add it there",
+            )
+        validate.json_text(text, f"done_results_json.{name}", limits.MAX_RESULT_BYTES)
+        results[name] = text.encode()
+    return results
 
 
 def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:

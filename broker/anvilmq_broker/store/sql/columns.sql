@@ -35,8 +35,21 @@ s.id, s.uid, s.name, s.suspended, s.anchor_ms, s.next_tick, s.last_tick, s.last_
     c.spec, s.last_is_flow
 
 -- define: PRUNING_COLUMNS
--- A finished job, whether it is still needed, and whether `remember_removed_jobs` applies to it.
-id, IS_NEEDED, queue_id, state, prune_at, CASE WHEN custom_id IS NULL AND keep_completed IS NULL THEN 0 ELSE 1 END
+-- A finished job, whether it is still needed, whether `remember_removed_jobs` applies to it, and its level in its flow.
+id, IS_NEEDED, queue_id, state, prune_at, CASE WHEN custom_id IS NULL AND keep_completed IS NULL THEN 0 ELSE 1 END, level
+
+-- define: STORED_BYTES
+-- The size of a job's payload and result.
+(SELECT length(data) FROM job_bodies WHERE job_id = jobs.id)
+    + coalesce((SELECT length(data) FROM results WHERE job_id = jobs.id), 0)
+
+-- define: UNPINNED
+-- The assignments that make a job subject to retention again.
+pinned = 0, graph_completed_at = NULL
+
+-- define: IS_GRAPH_ROOT
+-- Whether the job `r` is the root of a graph that is a flow of its own, or that a handler called.
+(r.traits & FLAG_IN_GRAPH <> 0 AND (r.level = 1 OR r.traits & FLAG_CALLED <> 0))
 
 -- define: QUEUE_RETENTION
 -- The assignments that remove a job's own retention.

@@ -155,3 +155,9 @@ FROM graph_steps ORDER BY job_id;
 -- name: export_graph_dependencies
 -- Export all dependencies.
 SELECT step_id, dependency_id FROM graph_dependencies ORDER BY step_id, dependency_id;
+
+-- name: workspace_records
+-- Get the progress of the jobs in a flow on which a runner may have recorded the use of a workspace.
+-- params: flow_id int
+SELECT j.id, p.progress FROM jobs AS j CROSS JOIN job_progress AS p ON p.job_id = j.id
+WHERE j.flow_id = :flow_id AND j.flow_id IS NOT NULL AND p.progress LIKE '%"anvilmq.io/workspace"%';

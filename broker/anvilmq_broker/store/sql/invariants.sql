@@ -64,12 +64,18 @@ SELECT count(*) FROM jobs WHERE state = WAITING_CHILDREN AND traits & FLAG_HELD 
 );
 
 -- name: derived_pinned_without_parent
--- Count jobs that are exempt from retention although no parent, group or slot needs them. They would never be deleted.
+-- Count jobs that are exempt from retention although no parent, graph, group or slot needs them.
+-- They would never be deleted.
 WITH RECURSIVE in_slots (id) AS (
     SELECT graph_id FROM slots UNION SELECT e.child_id FROM in_slots CROSS JOIN edges AS e ON e.parent_id = in_slots.id
 )
 SELECT count(*) FROM jobs
-WHERE pinned = 1 AND (state < COMPLETED OR NOT (IS_NEEDED OR id IN (SELECT id FROM in_slots)));
+WHERE pinned = 1 AND (state < COMPLETED OR NOT (
+    IS_NEEDED OR id IN (SELECT id FROM in_slots) OR coalesce(graph_completed_at, 0) > 0
+    OR (graph_completed_at IS NOT NULL AND flow_id IN (
+        SELECT r.flow_id FROM jobs AS r WHERE IS_GRAPH_ROOT AND r.state <> COMPLETED
+    ))
+));
 
 -- name: derived_held_by_ended_child
 -- Count finished children that still block a parent, except for failures under BLOCK_PARENT.

@@ -8,8 +8,8 @@ SELECT value FROM meta WHERE key = 'counted_epoch';
 INSERT INTO meta (key, value) VALUES ('counted_epoch', :epoch) ON CONFLICT (key) DO UPDATE SET value = excluded.value;
 
 -- name: recount_pins
--- Clear the retention exemption of the jobs that no parent or group needs.
-UPDATE jobs SET pinned = 0 WHERE pinned = 1 AND (state < COMPLETED OR NOT IS_NEEDED);
+-- Clear the retention exemption of the jobs that no parent or group needs. Pruning pins a graph's jobs again.
+UPDATE jobs SET UNPINNED WHERE pinned = 1 AND (state < COMPLETED OR NOT IS_NEEDED);
 
 -- name: recount_clear_jobs
 -- Delete the job counts.

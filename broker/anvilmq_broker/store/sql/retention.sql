@@ -16,9 +16,7 @@ ORDER BY finished_at, id LIMIT :page;
 -- name: oldest_completed_sizes
 -- List a queue's oldest completed jobs, each after its finish time and the size of its payload and result.
 -- params: queue_id small, page small
-SELECT finished_at, (SELECT length(data) FROM job_bodies WHERE job_id = jobs.id)
-    + coalesce((SELECT length(data) FROM results WHERE job_id = jobs.id), 0), PRUNING_COLUMNS
-FROM jobs
+SELECT finished_at, STORED_BYTES, PRUNING_COLUMNS FROM jobs
 WHERE queue_id = :queue_id AND state = COMPLETED AND finished_at IS NOT NULL AND pinned = 0 AND prune_at IS NULL
 ORDER BY finished_at, id LIMIT :page;
 
@@ -129,14 +127,14 @@ UPDATE jobs SET pinned = 1 WHERE id IN (SELECT :id FROM rows) RETURNING queue_id
 -- name: unpin_children
 -- Let retention delete the children of parents that have completed or are being deleted.
 -- each: parent_id int
-UPDATE jobs SET pinned = 0
+UPDATE jobs SET UNPINNED
 WHERE id IN (SELECT e.child_id FROM rows CROSS JOIN edges AS e ON e.parent_id = :parent_id) AND pinned = 1
 RETURNING queue_id, state, prune_at;
 
 -- name: unpin_jobs
 -- Clear the retention exemption of jobs that are being retried or no longer halt their group.
 -- each: id int
-UPDATE jobs SET pinned = 0 WHERE id IN (SELECT :id FROM rows) AND pinned = 1 RETURNING queue_id, state, prune_at;
+UPDATE jobs SET UNPINNED WHERE id IN (SELECT :id FROM rows) AND pinned = 1 RETURNING queue_id, state, prune_at;
 
 -- name: remove_jobs
 -- Delete jobs in any state. Foreign keys delete their related rows.

@@ -1,7 +1,7 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
 import { type Init, toJson } from "../common/payloads";
-import { anything, shape, text } from "../common/validation";
+import { anyObject, anything, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import type { Connection } from "../transport/connection";
 
@@ -10,6 +10,8 @@ export interface GraphRetryOptions {
   done?: string | readonly string[];
   /** The result of a single `done` step. */
   result?: unknown;
+  /** The results of several steps, by their paths. Each of these steps is recorded as completed. */
+  results?: Readonly<Record<string, unknown>>;
 }
 
 /** A step that a retry would run, if its dependencies and its condition let it. */
@@ -27,9 +29,15 @@ export async function retryRequest(
   flowId: string,
   options: GraphRetryOptions,
 ): Promise<Init<api.RetryFlowRequest>> {
-  shape({ done: stepNames, result: anything })(options, "options");
-  const steps = [...new Set([options.done ?? []].flat())];
+  shape({ done: stepNames, result: anything, results: anyObject })(options, "options");
+  const results = Object.entries(options.results ?? {});
+  const steps = [...new Set([...[options.done ?? []].flat(), ...results.map(([path]) => path)])];
   const doneResultJson = options.result === undefined ? "" : toJson(options.result, "options.result");
+  if (results.length) {
+    await connection.require("safe_retries");
+    const encoded = results.map(([path, value]) => [path, toJson(value, `options.results.${path}`)]);
+    return { flowId, doneSteps: steps, doneResultJson, doneResultsJson: Object.fromEntries(encoded) };
+  }
   if (steps.length > 1) {
     await connection.require("retry_plans");
     return { flowId, doneSteps: steps, doneResultJson };

@@ -70,16 +70,18 @@ export class GraphRun<Result = Untyped> {
    * Resets the failed steps and every step after them. Other steps keep their results.
    *
    * `done` names one or more failed steps or items to record as completed without running them. If they are all done
-   * already, nothing is retried. A single step can have a `result`. Without one, a step that refers to its result fails.
+   * already, nothing is retried. A single step can have a `result`, and `results` gives one to each of several steps.
+   * Without one, a step that refers to its result fails.
    */
   async retry(options: GraphRetryOptions = {}): Promise<void> {
     const request = await retryRequest(this.#connection, this.id, options);
-    const { laterSteps } = await this.#connection.callOnce("RetryFlow", request);
+    const { laterSteps, warnings } = await this.#connection.callOnce("RetryFlow", request);
     if (laterSteps.length) {
       process.emitWarning(
         `flow ${this.id}: these steps ran after a failure, and are not undone: ${laterSteps.join(", ")}`,
       );
     }
+    for (const warning of warnings) process.emitWarning(`flow ${this.id}: ${warning}`);
   }
 
   /**

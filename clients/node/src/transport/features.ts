@@ -31,6 +31,7 @@ const FEATURES = {
   retry_plans: "a dry run of a retry, or marking several steps as done",
   run_limits: "a template's concurrency",
   run_times: "a run's time or time zone",
+  safe_retries: "giving results to several steps",
   strict_rate_limits: "a strict rate limit",
   worker_settings: "a worker's limiter, lockDuration or maxStalledCount",
 };

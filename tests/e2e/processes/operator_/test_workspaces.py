@@ -8,6 +8,7 @@ import pytest
 from anvilmq import JobFailed, errors
 from anvilmq.manifests import pod_references
 from anvilmq.pods import attempt
+from anvilmq_common.workspaces import parse_use
 from anvilmq_operator.runner.cleanup import Cleaner
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import job_service_pb2 as jobs
@@ -112,16 +113,14 @@ async def test_claim_of_a_deleted_run_is_collected_at_once(pipelines, rig):
         await until(lambda: not rig.jobs())
 
 
-@pytest.mark.parametrize("fault", ["deleted", "terminating", "recreated", "expired", "items removed"])
+@pytest.mark.parametrize("fault", ["deleted", "terminating", "recreated", "items removed"])
 async def test_step_never_starts_without_the_files_of_a_completed_one(pipelines, rig, fault):
-    workspace = SMALL | {"keepFailedSeconds": 0 if fault == "expired" else 3_600}
+    workspace = SMALL | {"keepFailedSeconds": 3_600}
     name = await pipelines.define(step("download", forEach=[1]), step("load", "download"), workspace=workspace)
     async with pipelines.runner():
         run = await pipelines.start(name)
         item = await pipelines.complete_next()
         await pipelines.fail_next(run)
-        if fault == "expired":
-            await until(lambda: not rig.jobs())
         if fault == "items removed":
             request = jobs.DeleteJobRequest(job_id=item["metadata"]["labels"][attempt.JOB_ID])
             await pipelines.call(jobs.DeleteJobResponse, request)
@@ -135,6 +134,24 @@ async def test_step_never_starts_without_the_files_of_a_completed_one(pipelines,
         with pytest.raises(JobFailed, match="was deleted with the files of step download; start a new run"):
             await run.result(timeout=WAIT)
     assert not [write for write in rig.api.writes() if write.startswith("POST")]
+
+
+async def test_run_records_its_workspace_before_the_first_pod_and_a_late_retry_is_refused(pipelines, rig):
+    workspace = SMALL | {"keepFailedSeconds": 0}
+    plain = step("plain", "download")
+    plain["job"] = plain["job"] | {"workspace": False}
+    name = await pipelines.define(step("download", forEach=[1]), plain, step("load", "plain"), workspace=workspace)
+    async with pipelines.runner():
+        run = await pipelines.start(name)
+        item = await pipelines.next_job()
+        request = jobs.GetJobRequest(job_id=run.id, view="JOB_VIEW_FULL")
+        use = parse_use((await pipelines.call(jobs.GetJobResponse, request)).job.progress_json)
+        assert use.keep_failed_s == 0
+        assert use.handlers == {f"flowtemplate-{name}": [f"{name}/download", f"{name}/load"]}
+        rig.complete(item, "")
+        await pipelines.fail_next(run)
+        with pytest.raises(errors.JobStateConflict, match=r"kept for only 0 seconds.*use --from download"):
+            await pipelines.retry(run)
 
 
 async def test_pending_pod_fails_with_its_claim_and_a_retry_without_earlier_files_gets_a_new_one(pipelines, rig):
@@ -322,9 +339,8 @@ async def test_lost_files_name_the_first_step_to_repeat_and_repeating_it_recover
         await run.result(timeout=WAIT)
         await until(lambda: not rig.jobs())
         rig.api.drop(CLAIM, claim_of(fetch))
-        await rig.app.handle(publish["metadata"]["labels"][attempt.JOB_ID]).retry()
-        with pytest.raises(JobFailed, match=f"kubectl anvilmq flow retry {run.id} --from nested.fetch"):
-            await run.result(timeout=WAIT)
+        with pytest.raises(errors.JobStateConflict, match=r"use --from nested\.fetch"):
+            await rig.app.handle(publish["metadata"]["labels"][attempt.JOB_ID]).retry()
         await rig.app.handle(fetch["metadata"]["labels"][attempt.JOB_ID]).retry()
         for _ in range(3):
             await pipelines.complete_next()

@@ -204,6 +204,12 @@ async def test_wait_for_the_repair_is_not_run_time(api):
     ("fields", "message"),
     [
         ({"done_steps": ["a", "b"], "done_result_json": "1"}, "done_result_json: applies to one step"),
+        ({"done_steps": ["a"], "done_results_json": {"b": "1"}}, "done_results_json: has a result for 'b'"),
+        ({"done_steps": ["a"], "done_results_json": {"a": "{"}}, "done_results_json.a: must be valid JSON"),
+        (
+            {"done_step": "a", "done_result_json": "1", "done_results_json": {"a": "1"}},
+            "done_results_json: cannot be combined",
+        ),
         ({"done_steps": ["a"], "done_step": "b"}, "done_steps: cannot be combined"),
         ({"done_steps": ["a", ""]}, "done_steps[1]: is required"),
         ({"done_steps": ["a"] * 1_001}, "done_steps: must have at most 1000 steps"),
@@ -212,3 +218,20 @@ async def test_wait_for_the_repair_is_not_run_time(api):
 async def test_invalid_list_of_steps_is_rejected(api, fields, message):
     flow_id = await api.add_graph(step("load"))
     assert (await api.rejection("RetryFlow", flow_id=flow_id, **fields)).message.startswith(message)
+
+
+@rule("9.15")
+async def test_one_retry_takes_a_result_for_each_item_and_cleans_up_once(api):
+    steps = step("pay", for_each=[0, 1]), step("sum", data="$(steps.pay.result)")
+    flow_id = await api.add_graph(*steps, finally_steps=[step("notify")])
+    await api.work(fail=["pay"])
+    request = {"flow_id": flow_id, "done_steps": ["pay.0", "pay.1"], "done_results_json": {"pay.0": "5"}}
+    assert (await api.call("PlanRetry", flow=request)).warnings == [
+        "step 'sum' will fail if it runs, because it needs a result for 'pay.1'; mark that step as done with a result"
+    ]
+    request["done_results_json"]["pay.1"] = "6"
+    assert (await api.call("RetryFlow", **request)).warnings == []
+    (total,) = await api.claim(10, "mail")
+    assert total.data == b"[5,6]"
+    await api.settle(total)
+    assert await api.work() == ["notify"]

@@ -1,16 +1,11 @@
 """Every route to a retry meets every guard."""
 
 import json
-from types import SimpleNamespace
 
 import pytest
 
-from anvilmq import errors
-from anvilmq.tooling import lost_files
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_common.jobs import UNAVAILABLE
-from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
-from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
 from tests.support.rules import rule
@@ -91,23 +86,6 @@ class FailedRun:
         }[route]
 
 
-async def check_workspace(api, rpc, fields):
-    """Make the check that the CLI and the dashboard make before a retry."""
-
-    def method(name):
-        async def call(request):
-            try:
-                return await api.call(name, request)
-            except Failure as failure:
-                raise errors.FailedPrecondition(str(failure)) from None
-
-        return call
-
-    admin = SimpleNamespace(plan_retry=method("PlanRetry"), get_flow=method("GetFlow"), list_jobs=method("ListJobs"))
-    if request_type := {"RetryJob": RetryJobRequest, "RetryFlow": RetryFlowRequest}.get(rpc):
-        await lost_files.check(admin, request_type(**fields), retry_from="retry from")
-
-
 @rule("9.9")
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("guard", OUTCOMES)
@@ -125,9 +103,8 @@ async def test_route_meets_guard(api, guard, route):
     rpc, fields = await failed.request(route, guard)
     before = await api.stored()
     try:
-        await check_workspace(api, rpc, fields)
         response = await gateway.call(rpc, metadata=metadata, **fields)
-    except (Failure, errors.FailedPrecondition):
+    except Failure:
         outcome = "refused"
     else:
         if getattr(response, "skipped_count", 0):

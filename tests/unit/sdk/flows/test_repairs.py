@@ -64,7 +64,7 @@ async def test_next_run_starts_as_soon_as_a_handler_that_timed_out_has_stopped(c
     assert "settlement_came_too_late" not in caplog.text
 
 
-async def test_several_done_steps_get_their_results_one_at_a_time_and_a_paused_queue_repeats_nothing():
+async def test_one_retry_gives_each_done_step_its_result():
     app = Anvil()
     paid = []
     notified = []
@@ -86,15 +86,11 @@ async def test_several_done_steps_get_their_results_one_at_a_time_and_a_paused_q
     payments = graph.step("pay", pay, for_each=["ada", "bob"])
     graph.step("notify", notify, depends_on=[payments])
     graph.set_result(graph.step("total", total, payments.result).result)
-    async with testing.env(app) as env:
+    async with testing.env(app):
         flow = await app.add_flow(graph)
         with pytest.raises(errors.JobFailed):
             await flow.result()
-        await app.queue("bank").pause()
-        for repair in ({"done": ["pay.0", "pay.1"]}, {"done": "pay.0", "result": 3}, {"done": "pay.1", "result": 4}):
-            await flow.retry(**repair)
-            await env.advance("1s")
-        await app.queue("bank").resume()
+        await flow.retry(done={"pay.0": 3, "pay.1": 4})
         assert await flow.result() == 7
     assert sorted(paid) == ["ada", "bob"]
     assert notified == [flow.id]

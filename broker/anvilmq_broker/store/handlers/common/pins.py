@@ -1,4 +1,4 @@
-"""Tracks pinned jobs: those that are kept past their retention for a parent, a halted group or a slot."""
+"""Tracks pinned jobs: those that are kept past their retention for a parent, a graph, a halted group or a slot."""
 
 from __future__ import annotations
 
@@ -35,6 +35,18 @@ def unpin_children(tx: Transaction, parents: list[int]) -> bool:
     if not tx.staged.pinned or not parents:
         return False
     rows = tx.db.run_each("unpin_children", parents)
+    count_pinned(tx, rows, -1)
+    return bool(rows)
+
+
+def unpin_graphs(tx: Transaction, roots: list[int]) -> bool:
+    """Stop keeping jobs for the graphs of these roots, which have completed or are being deleted.
+
+    Jobs that are not the root of a graph are ignored. Return whether any job was unpinned.
+    """
+    if not tx.staged.pinned or not roots:
+        return False
+    rows = tx.db.run_each("release_kept_jobs_of_graphs", roots)
     count_pinned(tx, rows, -1)
     return bool(rows)
 

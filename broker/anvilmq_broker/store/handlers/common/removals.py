@@ -92,6 +92,7 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     removed_jobs.remember(
         tx, [job.number for job in jobs if job.custom_id or job.policy.keep_completed is not None]
     )
+    pins.unpin_graphs(tx, [job.number for job in jobs if job.is_graph_root])
     for row in tx.db.run_each("remove_jobs", [job.number for job in jobs]):
         pins.uncount(tx, *row)
     return effects

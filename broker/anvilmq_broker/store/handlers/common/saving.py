@@ -285,5 +285,7 @@ class ChangeBuffer(JobGraph):
         if self.released:
             tx.db.run_each("free_all_edges", sorted(self.released))
         nodes = (change.job for change in self.changes if change.job.flow is not None)
-        pins.unpin_children(tx, [job.number for job in nodes if job.state is State.COMPLETED])
+        completed = [job for job in nodes if job.state is State.COMPLETED]
+        pins.unpin_children(tx, [job.number for job in completed])
+        pins.unpin_graphs(tx, [job.number for job in completed if job.is_graph_root])
         return effects

@@ -7,6 +7,8 @@ Three kinds of expired job are still needed. A pass *pins* them, so that later p
 - A job that halts its group is kept until the group is resumed.
 - In a nested run that holds a concurrency slot, each job that has children is kept. The broker
   follows these parent-child links to find out whether the run still has unfinished jobs.
+
+`kept_jobs` also pins the jobs of graphs, but only against the default retention.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from __future__ import annotations
 import heapq
 import math
 from operator import itemgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -25,6 +27,8 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import pins, removed_jobs, saving
+from anvilmq_broker.store.handlers.maintenance import kept_jobs
+from anvilmq_broker.store.handlers.maintenance.kept_jobs import Expiry
 from anvilmq_broker.store.protocol import Applied, Contained, Effect, OverCount
 from anvilmq_broker.store.rows import bookkeeping, job_rows
 from anvilmq_broker.store.schema import counter_of, queue_of
@@ -48,7 +52,7 @@ def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
     for command in group:
         pruned, effects = _prune_one(tx, command.limit)
         if command.free_space:
-            early, unpinned = _delete_or_pin(tx, _expendable_jobs(tx))
+            early, unpinned = _delete_or_pin(tx, _expendable_jobs(tx) or _expendable_kept_jobs(tx))
             # Measure again, so that the adds in this batch can use the space.
             is_low = tx.db.bytes_to_free(refresh=True) > 0
             pruned = replace(pruned, early=early, more=pruned.more or unpinned or is_low)
@@ -80,10 +84,14 @@ def trim(tx: Transaction, command: Trim) -> Applied:
 def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
     # Fetch one extra row to find out whether another pass is needed.
     own = tx.db.run("past_own_retention", tx.now_ms, limit + 1)
-    others, scanned, more = _past_retention(tx, limit)
+    others, by_default, scanned, more = _past_retention(tx, limit)
+    kept = kept_jobs.keep(tx, by_default)
+    others = [(number, *columns) for number, *columns in others if number not in kept]
     expired, effects = _detach_expendable(tx, own[:limit] + others)
     jobs, unpinned = _delete_or_pin(tx, expired)
-    removed, more = jobs, more or unpinned
+    # A pass that only pinned jobs must not count as empty, which would delay the next one.
+    removed = jobs + len(kept)
+    more |= unpinned
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
     now, first_kept = tx.now_ms, tx.staged.next_event - tx.limits.max_events
@@ -170,6 +178,7 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     needed: list[int] = []
     # The deleted jobs whose custom IDs or results must be copied, because the event log needs them.
     remembered: list[int] = []
+    deleted_nodes: list[int] = []  # Only a job in a flow can have children.
     # Find the parent jobs inside nested runs that hold a concurrency slot. They must be kept too,
     # but the rows' `is_needed` column does not check for them.
     in_slots: set[int] = set()
@@ -177,19 +186,22 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
         candidates = [number for number, is_needed, *_ in rows if not is_needed]
         if candidates:
             in_slots = {number for (number,) in tx.db.run_each("parents_in_slots", candidates)}
-    for number, is_needed, queue_id, state, prune_at, is_remembered in rows:
+    for number, is_needed, queue_id, state, prune_at, is_remembered, level in rows:
         if is_needed or number in in_slots:
             needed.append(number)
         else:
             deleted.append(number)
             if is_remembered:
                 remembered.append(number)
+            if level:
+                deleted_nodes.append(number)
             pins.uncount(tx, queue_id, state, prune_at, pinned=0)
     if needed:
         pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
     if not deleted:
         return 0, False
-    unpinned = pins.unpin_children(tx, deleted)
+    unpinned = pins.unpin_children(tx, deleted_nodes)
+    unpinned |= pins.unpin_graphs(tx, deleted_nodes)
     removed_jobs.remember(tx, remembered)
     tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
     return len(deleted), unpinned
@@ -219,19 +231,69 @@ def _expendable_jobs(tx: Transaction) -> list[Row]:
     return selected
 
 
-def _past_retention(tx: Transaction, limit: int) -> tuple[list[Row], list[int], bool]:
-    """Return the expired jobs, the (queue, state) keys that were examined, and whether more keys are due."""
-    rows, due = list[Row](), tx.past_retention(MAX_KEYS_PER_PASS + 1)
+def _expendable_kept_jobs(tx: Transaction) -> list[Row]:
+    """Unpin and return completed jobs that are kept for their graphs, until they free enough space."""
+    wanted = min(tx.db.bytes_to_free(refresh=True), MAX_FREED_BYTES)
+    selected: list[Row] = []
+    for key in retention_timers.expendable_pinned_keys(tx.cache, tx):
+        if wanted <= 0 or len(selected) == MAX_FREED_JOBS:
+            break
+        page = MAX_FREED_JOBS - len(selected)
+        for size, *row in tx.db.run("kept_completed_sizes", queue_of(key), page):
+            if wanted <= 0:
+                break
+            wanted -= size + _ROW_BYTES
+            selected.append(tuple(row))
+    if selected:
+        pins.unpin(tx, sorted(number for number, *_ in selected))
+    return selected
+
+
+class _Expired(NamedTuple):
+    """The jobs that their queues' retention no longer covers.
+
+    Attributes:
+        by_default: The children among them that only a default setting removes, by job number.
+        scanned: The (queue, state) keys that were examined.
+        more: Whether more keys are due.
+    """
+
+    rows: list[Row]
+    by_default: dict[int, Expiry]
+    scanned: list[int]
+    more: bool
+
+
+def _past_retention(tx: Transaction, limit: int) -> _Expired:
+    """Find up to `limit` expired jobs in the queues whose timers are due."""
+    rows: list[Row] = []
+    by_default: dict[int, Expiry] = {}
+    due = tx.past_retention(MAX_KEYS_PER_PASS + 1)
     scanned = due[:MAX_KEYS_PER_PASS]
     for index, key in enumerate(scanned):
         if len(rows) == limit:
-            return rows, scanned[:index], True
-        rows += _of_state(tx, key, limit - len(rows))
-    return rows, scanned, len(due) > len(scanned)
+            return _Expired(rows, by_default, scanned[:index], more=True)
+        expired, expiries = _of_state(tx, key, limit - len(rows))
+        rows += expired
+        by_default |= expiries
+    return _Expired(rows, by_default, scanned, more=len(due) > len(scanned))
 
 
-def _of_state(tx: Transaction, key: int, limit: int) -> list[Row]:
+def _of_state(tx: Transaction, key: int, limit: int) -> tuple[list[Row], dict[int, Expiry]]:
+    """Return the expired jobs under a (queue, state) key, and the children that only a default removes."""
+    kept_jobs.release_expired(tx, key, limit)
     queue_id, state, rules = queue_of(key), counter_of(key), tx.rules(key)
-    old = tx.db.run("finished_before", queue_id, state, tx.now_ms - rules.age_ms(state), limit)
+    cutoff_ms = tx.now_ms - rules.age_ms(state)
+    old = tx.db.run("finished_before", queue_id, state, cutoff_ms, limit)
     over = min(retention_timers.excess(retention_timers.prunable_count(tx, key), rules, key), limit)
-    return old if over <= len(old) else tx.db.run("oldest_finished", queue_id, state, over)
+    rows = old if over <= len(old) else tx.db.run("oldest_finished", queue_id, state, over)
+    # Both lists start with the oldest job, so each explicit setting removes a prefix of the rows.
+    by_explicit_age = 0 if rules.has_default_age(state) else len(old)
+    by_explicit_count = 0 if rules.has_default_count(state) else over
+    first = max(by_explicit_age, by_explicit_count)
+    by_default = {
+        number: Expiry(index < over, cutoff_ms)
+        for index, (number, is_needed, *_, level) in enumerate(rows[first:], first)
+        if level > 1 and not is_needed
+    }
+    return rows, by_default

@@ -1,21 +1,18 @@
-"""Retries, promotes, cancels or deletes one batch of the jobs that match a filter."""
+"""Retries, redrives, promotes, cancels or deletes one batch of the jobs that match a filter."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from itertools import takewhile
 from typing import Final
 
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.admin import (
     BulkAction,
     BulkBatch,
-    BulkCursor,
     BulkResult,
     RedriveJob,
     RedrivenJob,
@@ -26,16 +23,14 @@ from anvilmq_broker.store.handlers.common import removals, reservations, subtree
 from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.managing import (
+    bulk_retries,
     bulk_selection,
     cancellations,
     edits,
     obliteration,
     redrives,
-    retries,
-    retry_plans,
 )
 from anvilmq_broker.store.handlers.managing.bulk_selection import HANDLED, MAX_JOBS, Selection
-from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
 from anvilmq_broker.store.protocol import (
     BLOCKED,
     Administered,
@@ -58,9 +53,10 @@ def run_batch(tx: Transaction, command: BulkBatch) -> Applied:
     if command.action in _QUEUE_ACTIONS and not _exists(tx, command.filter.queue):
         return Applied(rejections.queue_not_found(command.filter.queue), [])
     if command.dry_run:
-        # Counting is cheap, so a dry run is not capped at MAX_JOBS. The cap does apply with
-        # `skip_compensated`, which examines each job for steps that may have undone its work.
-        limit = min(command.limit, MAX_JOBS) if command.skip_compensated else command.limit
+        # Counting is cheap, so a dry run is not capped at MAX_JOBS. The cap does apply if it builds
+        # plans, or examines each job for steps that may have undone its work.
+        loads_jobs = command.action is BulkAction.RETRY or command.skip_compensated
+        limit = min(command.limit, MAX_JOBS) if loads_jobs else command.limit
         selection = bulk_selection.select(tx, command, limit)
         if command.action in (BulkAction.RETRY, BulkAction.REDRIVE):
             # These actions check `dry_run` themselves and change nothing. Unlike `_count`, they
@@ -105,184 +101,6 @@ def _count(command: BulkBatch, selection: Selection) -> Applied:
         sum(job.state is State.ACTIVE for job in jobs) if command.action is BulkAction.CANCEL else 0
     )
     return Applied(BulkResult(len(jobs) - active, active, next=selection.next), [])
-
-
-def _retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    unhandled = bulk_selection.without_handled(tx, selection.matches)
-    chosen = selection._replace(matches=bulk_selection.without_compensated(tx, command, unhandled))
-    result, effects = (
-        _count(command, chosen)
-        if command.dry_run or not chosen.matches
-        else _retry(tx, command, chosen)
-    )
-    if isinstance(result, BulkResult):
-        passed = {
-            job.number
-            for job in selection.matches
-            if result.next is None or job.number <= result.next.after
-        }
-        skipped = passed - {job.number for job in chosen.matches}
-        compensated = [
-            ids.encode(job.created_ms, job.number) for job in unhandled if job.number in skipped
-        ]
-        reasons = {HANDLED.reason: HANDLED.message} if len(compensated) < len(skipped) else {}
-        reasons |= result.skip_reasons
-        result = replace(
-            result, skipped=result.skipped + len(skipped), skip_reasons=reasons, ids=compensated
-        )
-        if command.dry_run:
-            handled = skipped - {job.number for job in unhandled}
-            matches = [job for job in selection.matches if job.number in handled]
-            result = replace(
-                result, handled=[ids.encode(job.created_ms, job.number) for job in matches]
-            )
-    return Applied(result, effects)
-
-
-def _retry(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Retry the selected jobs, and report those that are refused as skipped.
-
-    The batch may cover only the first part of the selection. The result's cursor then points to the
-    rest.
-    """
-    trees, cursor = selection.load_subtrees(tx)
-    selected = trees.tops  # The selected jobs that fit in this batch.
-    # Add the descendants that match the filter to this batch. If they were left for a later batch,
-    # their parent could run again before they did.
-    matching = {job.number for job in selected}
-    descendants = sorted(trees.parents.keys() - matching)
-    matching.update(child.number for child in _retryable(tx, command, selection, descendants))
-    jobs = [job for job in trees.jobs if job.number in matching]
-
-    # A graph gets a batch of its own, because retrying one step can reset all of them.
-    if jobs[0].graph_flags:  # The oldest job is a node of a graph.
-        return _retry_graph(tx, command, selection, jobs)
-    first_graph_node = next((job for job in selected if job.graph_flags), None)
-    if first_graph_node is not None:
-        # End this batch just before that node.
-        return _retry(tx, command, selection.before(first_graph_node.number))
-    # No selected job is in a graph, so any graph among the descendants was called by a durable
-    # handler. Leave its jobs out, because retrying that handler also retries its failed calls.
-    in_graphs = _jobs_in_graphs(trees)
-    jobs = [job for job in jobs if job.number not in in_graphs]
-
-    allowed = command.filter.allowed
-    refused: dict[int, Rejection] = {}
-    plan = retry_plans.build(tx, [Reset(jobs)], allowed)
-    if isinstance(plan, Rejection):
-        # Find the jobs that are at fault, and plan again without them.
-        refused = _refused_jobs(tx, jobs, allowed)
-        jobs = [job for job in jobs if job.number not in refused]
-        plan = retry_plans.build(tx, [Reset(jobs)], allowed)
-    if plan is BLOCKED or BLOCKED in refused.values():
-        # A bulk add is in progress. The engine repeats this command afterwards.
-        return Applied(BLOCKED, [])
-    if isinstance(plan, Rejection):
-        # Each job passed the checks alone, so the conflict is between jobs: their called jobs need
-        # the same key or concurrency slot. Try again with only the oldest selected job. If the
-        # batch already has only that job, report it as skipped.
-        if len(selected) > 1:
-            return _retry(tx, command, selection.before(selected[1].number))
-        return Applied(_result(0, trees, {selected[0].number: plan}, cursor), [])
-    effects = retries.apply(
-        tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts
-    )
-    result = _result(len(jobs), trees, refused, cursor)
-    return Applied(replace(result, warnings=plan.slots.warnings), effects)
-
-
-def _jobs_in_graphs(trees: Subtrees) -> set[int]:
-    """Return the numbers of the graph nodes in the subtrees, and of all of their descendants."""
-    in_graphs = set[int]()
-    for job in trees.jobs:  # Parents come before their children.
-        is_graph_node = bool(job.graph_flags)
-        if is_graph_node or trees.parents.get(job.number) in in_graphs:
-            in_graphs.add(job.number)
-    return in_graphs
-
-
-def _refused_jobs(
-    tx: Transaction, jobs: list[Job], allowed: list[str] | None
-) -> dict[int, Rejection]:
-    """Return a rejection, by job number, for each job that cannot be retried.
-
-    Either another job now has its singleton key or deduplication ID, or the jobs that it called
-    cannot be retried.
-    """
-    refused = retry_plans.key_conflicts(tx, jobs)
-    for job in jobs:
-        # Only a durable handler can call other jobs. A plan for this job alone is rejected if
-        # those jobs cannot be retried.
-        if job.durable and job.number not in refused:
-            plan = retry_plans.build(tx, [Reset([job])], allowed)
-            if isinstance(plan, Rejection):
-                refused[job.number] = plan
-    return refused
-
-
-def _retry_graph(
-    tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[Job]
-) -> Applied:
-    """Retry the matching graph nodes in the flow of `jobs[0]`, all at once.
-
-    This includes nodes that match the filter but lie beyond this batch's selection. Skipped steps
-    did not fail, so they are left alone. The selected jobs of other flows wait for the next batch.
-    """
-    assert jobs[0].flow is not None
-    graph = StoredGraph(tx, jobs[0].flow)
-    graph_nodes = [job.number for job in graph.jobs.values() if job.graph_flags]
-    consumed_count, cursor = _consume_graph_nodes(selection, graph)
-    matching = _retryable(tx, command, selection, graph_nodes)
-    targets = [
-        graph.jobs[node.number] for node in matching if node.finish_reason not in step_rules.SKIPPED
-    ]
-    # Earlier batches have dealt with the nodes before the cursor.
-    targets = [job for job in targets if job.number > selection.start.after]
-    if not targets:
-        return Applied(BulkResult(skipped=consumed_count, next=cursor), [])
-    allowed = command.filter.allowed
-    plan = retry_plans.build(tx, [graph.plan(targets, allowed)], allowed)
-    if plan is BLOCKED:
-        # A bulk add is in progress. The engine repeats this command afterwards.
-        return Applied(BLOCKED, [])
-    if isinstance(plan, Rejection):
-        reasons = {plan.reason: plan.message}
-        return Applied(BulkResult(skipped=consumed_count, skip_reasons=reasons, next=cursor), [])
-    effects = retries.apply(
-        tx, plan, reset_attempts=command.reset_attempts, keep_attempts=command.keep_attempts
-    )
-    return Applied(
-        BulkResult(plan.retried_count, next=cursor, warnings=plan.slots.warnings), effects
-    )
-
-
-def _consume_graph_nodes(selection: Selection, graph: StoredGraph) -> tuple[int, BulkCursor | None]:
-    """Count the consecutive jobs at the start of the selection that are graph nodes in `graph`.
-
-    Return that count, and the cursor at which the next batch starts. The selection must begin with
-    such a node.
-    """
-    consumed = list(
-        takewhile(
-            lambda job: job.number in graph.jobs and graph.jobs[job.number].graph_flags,
-            selection.matches,
-        )
-    )
-    if len(consumed) == len(selection.matches):
-        return len(consumed), selection.next
-    return len(consumed), replace(selection.start, after=consumed[-1].number)
-
-
-def _retryable(
-    tx: Transaction, command: BulkBatch, selection: Selection, numbers: list[int]
-) -> list[job_scans.Candidate]:
-    jobs = job_scans.load_candidates(tx.cache, tx.db, numbers)
-    matching = [
-        job for job in jobs if bulk_selection.matches(command, job, selection.start, tx.now_ms)
-    ]
-    return bulk_selection.without_compensated(
-        tx, command, bulk_selection.without_handled(tx, matching)
-    )
 
 
 def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
@@ -390,7 +208,7 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
     cancelled, signalled, effects = cancellations.cancel_all(
         tx, jobs, command.reason, force=command.force
     )
-    result = _result(cancelled, trees, blocked, cursor)
+    result = bulk_selection.batch_result(cancelled, trees, blocked, cursor)
     return Applied(replace(result, signalled=signalled, flows=flows_of(jobs)), effects)
 
 
@@ -414,7 +232,7 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
         effects += removals.delete_all(tx, jobs)
         removed += jobs
         jobs = _released_subtrees(tx, command, parents)
-    result = _result(len(removed), trees, skipped, cursor)
+    result = bulk_selection.batch_result(len(removed), trees, skipped, cursor)
     if command.include_ids:
         matches = (job for job in trees.tops if job.number not in blocked)
         result = replace(
@@ -474,17 +292,8 @@ def _released_subtrees(tx: Transaction, command: BulkBatch, parents: list[int]) 
     return list(jobs.values())
 
 
-def _result(
-    changed: int, trees: Subtrees, rejected: Mapping[int, Rejection], cursor: BulkCursor | None
-) -> BulkResult:
-    # A rejected descendant is counted later, when the cursor reaches it.
-    skipped = [rejected[job.number] for job in trees.tops if job.number in rejected]
-    reasons = {rejection.reason: rejection.message for rejection in skipped}
-    return BulkResult(changed, skipped=len(skipped), skip_reasons=reasons, next=cursor)
-
-
 _ACTIONS: Final[Mapping[BulkAction, Callable[[Transaction, BulkBatch, Selection], Applied]]] = {
-    BulkAction.RETRY: _retry_unhandled,
+    BulkAction.RETRY: bulk_retries.retry_unhandled,
     BulkAction.REDRIVE: _redrive,
     BulkAction.PROMOTE: _promote,
     BulkAction.CANCEL: _cancel,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain import filters
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkCursor, BulkResult
 from anvilmq_broker.domain.messages.jobs import ListJobs
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import subtrees
@@ -203,3 +203,16 @@ def _find_callers(tx: Transaction, jobs: Sequence[_JobT]) -> list[tuple[int, int
         return []
     rows = tx.db.run_each("failure_paths", in_flows)
     return [(number, caller, called) for number, called, caller, _ in rows if caller]
+
+
+def batch_result(
+    changed: int,
+    trees: subtrees.Subtrees,
+    rejected: Mapping[int, Rejection],
+    cursor: BulkCursor | None,
+) -> BulkResult:
+    """Return the result of a batch that changed some of the subtrees, and skipped the rejected ones."""
+    # A rejected descendant is counted later, when the cursor reaches it.
+    skipped = [rejected[job.number] for job in trees.tops if job.number in rejected]
+    reasons = {rejection.reason: rejection.message for rejection in skipped}
+    return BulkResult(changed, skipped=len(skipped), skip_reasons=reasons, next=cursor)

@@ -20,10 +20,14 @@ from anvilmq_common.jobs import UNAVAILABLE
 
 
 class NamedSteps(NamedTuple):
-    """The steps to mark by the names that the request gave them, and the names of those that are already done."""
+    """The steps to mark by the names that the request gave them, and the names of those that are already done.
+
+    `results` has the results that the request gives, by job number.
+    """
 
     to_mark: dict[str, Job]
     already_done: tuple[str, ...]
+    results: dict[int, bytes]
 
 
 def find(tx: Transaction, nodes: Sequence[Job], done: DoneSteps) -> NamedSteps | Rejection:
@@ -31,26 +35,30 @@ def find(tx: Transaction, nodes: Sequence[Job], done: DoneSteps) -> NamedSteps |
     jobs = {job.number: job for job in nodes}
     to_mark: dict[str, Job] = {}
     already_done = []
-    seen = set()
+    seen: dict[int, bytes] = {}
     for name in done.names:
         job = _find_step(tx, jobs, nodes[0], name)
         if job is None:
             return Rejection(
                 "INVALID_FIELD", f"done_step: the flow has no step {name!r}", "done_step"
             )
+        result = done.results.get(name, b"")
         if job.number in seen:
+            if seen[job.number] != result:
+                return rejection_for(name, "the request names it twice with different results")
             continue
-        seen.add(job.number)
+        seen[job.number] = result
         if obstacle := obstacle_of(job):
             return rejection_for(name, obstacle)
-        is_done = _is_already_done(tx, name, job, done.result)
+        is_done = _is_already_done(tx, name, job, result)
         if isinstance(is_done, Rejection):
             return is_done
         if is_done:
             already_done.append(name)
         else:
             to_mark[name] = job
-    return NamedSteps(to_mark, tuple(already_done))
+    results = {number: result for number, result in seen.items() if result}
+    return NamedSteps(to_mark, tuple(already_done), results)
 
 
 def rejection_for(name: str, cause: str) -> Rejection:
@@ -115,20 +123,22 @@ def _is_already_done(tx: Transaction, name: str, job: Job, result: bytes) -> boo
     return True
 
 
-def complete(tx: Transaction, steps: Sequence[Job], done: DoneSteps) -> list[Effect]:
+def complete(
+    tx: Transaction, steps: Sequence[Job], results: Mapping[int, bytes], token_name: str
+) -> list[Effect]:
     """Mark steps as completed, with a note that says who did it, and return the effects.
 
     A retry has just reset these steps in the database. `steps` holds copies from before the reset,
-    which still have their errors and times.
+    which still have their errors and times. `results` has their results by job number.
     """
-    note = f"marked as done by {done.token_name}" if done.token_name else "marked as done"
-    if done.result:
-        result = done.result
-        content_type = ""
-    else:
-        result, content_type = step_rules.unavailable(f"it was {note} without a result")
+    note = f"marked as done by {token_name}" if token_name else "marked as done"
     changes = saving.ChangeBuffer(tx, tx.load_many([step.number for step in steps]))
     for earlier in steps:
+        if earlier.number in results:
+            result = results[earlier.number]
+            content_type = ""
+        else:
+            result, content_type = step_rules.unavailable(f"it was {note} without a result")
         reset_job = changes.jobs[earlier.number]
         change = step_rules.complete(reset_job, result, tx.now_ms, content_type)
         has_error = earlier.finish_message and earlier.state is not State.COMPLETED

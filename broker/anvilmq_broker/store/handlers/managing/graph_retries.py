@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from typing import Final, NamedTuple
 
@@ -13,11 +12,11 @@ from anvilmq_broker.domain.flows import graph, step_rules
 from anvilmq_broker.domain.flows.template import Template, describe_version
 from anvilmq_broker.domain.jobs.job import CLEANING, CLEANUP, UNRESOLVED, Gate, Job
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
+from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import FinishReason, State
-from anvilmq_broker.store.handlers.flows import flows
-from anvilmq_broker.store.handlers.managing import done_steps
+from anvilmq_broker.store.handlers.managing import done_steps, lost_workspaces, missing_records
+from anvilmq_broker.store.handlers.managing.graph_index import Changes, GraphIndex, reachable
 from anvilmq_broker.store.rows import graph_rows, template_rows
 from anvilmq_broker.store.transaction import Transaction
 
@@ -51,6 +50,7 @@ class Reset(NamedTuple):
             slots or saved steps.
         markable: In a retry that marks steps as done, the other unsuccessful steps that it could
             also mark.
+        warnings: Sentences to show to the user.
     """
 
     jobs: Sequence[Job]
@@ -62,58 +62,29 @@ class Reset(NamedTuple):
     reopened: Mapping[int, ReopenedRun] = {}
     is_plain_tree: bool = False
     markable: frozenset[int] = frozenset()
+    warnings: Sequence[str] = ()
 
 
-class StoredGraph:
-    """The jobs and steps of one flow, which can contain several graphs. Nodes are identified by their job numbers.
+class StoredGraph(GraphIndex):
+    """Plans retries in one flow.
 
     A retry either restarts a node from scratch, or resumes it with the children and checkpoints
     that it already has.
     """
 
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
-        """Load and index the flow's edges and steps. Pass `nodes` if its jobs have already been loaded."""
-        if nodes is None:
-            nodes = flows.nodes_of(tx, root)
-        self.jobs = {job.number: job for job in nodes}
-        self._db = tx.db
-        # The steps that the retry marks as done instead of running.
+        super().__init__(tx, root, nodes)
+        # The steps that the retry marks as done instead of running, and those that get no result.
         self._marked_done: set[int] = set()
-        self._parents = {child: parent for child, parent, _ in tx.db.run("flow_edges", root.number)}
-        self._children: defaultdict[int, list[int]] = defaultdict(list)
-        for child, parent in self._parents.items():
-            self._children[parent].append(child)
-        # Summaries of the nodes that have a stored step definition.
-        self._step_infos: dict[int, StepInfo] = {}
-        self._step_names: dict[int, str] = {}
-        # By graph, the job number of each step name.
-        self._steps: defaultdict[int, dict[str, int]] = defaultdict(dict)
-        for number, name, info, owner in tx.db.run("graph_infos", root.number):
-            self._step_infos[number] = graph_rows.decode_info(info)
-            if name:
-                self._step_names[number] = name
-                self._steps[owner][name] = number
-        self._dependents = self._index_dependents()
-
-    def _index_dependents(self) -> defaultdict[int, list[int]]:
-        """Map each step to the steps that directly depend on it, and so must run again if it does.
-
-        Clean-up steps count as depending on every ordinary step of their graph.
-        """
-        dependents: defaultdict[int, list[int]] = defaultdict(list)
-        for steps_by_name in self._steps.values():  # One mapping per graph.
-            numbers = steps_by_name.values()
-            cleanups = [number for number in numbers if self._step_infos[number].cleanup]
-            for number in numbers:
-                info = self._step_infos[number]
-                if not info.cleanup:
-                    dependents[number] += cleanups
-                for name in info.depends_on:
-                    dependents[steps_by_name[name]].append(number)
-        return dependents
+        self._without_result: set[int] = set()
 
     def plan(
-        self, targets: Sequence[Job], allowed: list[str] | None, *, restart: bool = False
+        self,
+        targets: Sequence[Job],
+        allowed: list[str] | None,
+        *,
+        restart: bool = False,
+        is_named: bool = False,
     ) -> Reset | Rejection:
         """Decide which jobs a retry resets and which it deletes, without writing anything.
 
@@ -123,14 +94,15 @@ class StoredGraph:
             allowed: The queue patterns that the caller may access, or None for all queues.
             restart: Whether the targets start from scratch. Later steps that depend on them
                 always do.
+            is_named: Whether the request names the targets by ID.
         """
         if (rejection := self._check_queues(allowed)) is not None:
             return rejection
         for target in targets:
-            if (rejection := self._check_retained(target)) is not None:
+            if (rejection := missing_records.check_ancestors(self, target)) is not None:
                 return rejection
         chosen = self._choose(targets)
-        chosen_and_ancestors = {node for number in chosen for node in self._path(number)}
+        chosen_and_ancestors = {node for number in chosen for node in self.path(number)}
         # A graph that is stopping its steps or running its clean-up steps must finish that first.
         if (owner := self._find_cleaning(chosen_and_ancestors)) is not None:
             return rejections.cleaning_up(owner)
@@ -139,18 +111,23 @@ class StoredGraph:
         # their progress.
         forced_restarts = targets if restart else ()
         restarted = self._restarted(chosen, chosen_and_ancestors, forced_restarts)
-        removed = self._descendants(restarted)
+        removed = self.descendants(restarted)
         removed_numbers = {job.number for job in removed}
         reopened = {number for number in chosen_and_ancestors if self.jobs[number].terminal}
         to_reset = self._jobs_to_reset(chosen | reopened | restarted, removed_numbers)
         if (rejection := self._check_idle(to_reset, removed)) is not None:
             return rejection
+        reset_numbers = {job.number for job in to_reset}
+        changes = Changes(reset_numbers, restarted, removed_numbers, self._marked_done)
+        warnings = self._check_inputs(targets, changes, is_named=is_named)
+        if isinstance(warnings, Rejection):
+            return warnings
         start_options = {
             job.number: self._start_options(job) for job in to_reset if job.number in restarted
         }
 
         # The graphs that resume switch to the current versions of their templates.
-        to_run = {job.number for job in to_reset} - self._marked_done
+        to_run = reset_numbers - self._marked_done
         templates = self._current_templates(
             chosen_and_ancestors - restarted, to_run, removed_numbers
         )
@@ -167,13 +144,27 @@ class StoredGraph:
             nesting_steps=nesting_steps,
             graphs=frozenset(chosen_and_ancestors),
             reopened=runs,
+            warnings=warnings,
         )
+
+    def _check_inputs(
+        self, targets: Sequence[Job], changes: Changes, *, is_named: bool
+    ) -> list[str] | Rejection:
+        """Reject a retry that lacks jobs or files that it depends on, or else return its warnings."""
+        about_jobs = missing_records.check(self, targets, changes, is_named=is_named)
+        if isinstance(about_jobs, Rejection):
+            return about_jobs
+        about_files = lost_workspaces.check(self, changes)
+        if isinstance(about_files, Rejection):
+            return about_files
+        about_results = missing_records.warn_of_missing_results(self, self._without_result, changes)
+        return [*about_jobs, *about_files, *about_results]
 
     def _check_queues(self, allowed: list[str] | None) -> Rejection | None:
         """Reject a retry unless the `allowed` patterns cover the queue of every job and step."""
         queues = [
             *(job.queue for job in self.jobs.values()),
-            *(info.queue for info in self._step_infos.values()),
+            *(info.queue for info in self.step_infos.values()),
         ]
         return queue_scope.check_queues(set(queues), allowed)
 
@@ -191,23 +182,29 @@ class StoredGraph:
         """
         nesting_steps = {}
         for number, template in templates.items():
-            if template is None and self._kind(number) is StepKind.ROOT:
-                steps = self._steps[number].values()
-                nesting_steps[number] = [step for step in steps if self._kind(step) in _NESTING]
+            if template is None and self.kind(number) is StepKind.ROOT:
+                steps = self.steps[number].values()
+                nesting_steps[number] = [step for step in steps if self.kind(step) in _NESTING]
         return nesting_steps
 
     def plan_with_done(
-        self, root: Job, steps: Mapping[str, Job], allowed: list[str] | None
+        self,
+        root: Job,
+        steps: Mapping[str, Job],
+        with_result: Collection[int],
+        allowed: list[str] | None,
     ) -> Reset | Rejection:
         """Plan a retry of the whole graph in which `steps` are marked as done, or return a rejection.
 
         Those steps do not run again, so they keep their children and checkpoints. The plan's
         `markable` lists the other failed or cancelled steps that the user could also mark as done.
+        `with_result` has the numbers of the steps that the request gives a result.
         """
         for name, step in steps.items():
             if obstacle := self._obstacle_to_done(root, step):
                 return done_steps.rejection_for(name, obstacle)
         self._marked_done = {step.number for step in steps.values()}
+        self._without_result = self._marked_done.difference(with_result)
         reset = self.plan([root, *steps.values()], allowed)
         if isinstance(reset, Rejection):
             return reset
@@ -231,10 +228,10 @@ class StoredGraph:
         """Return why no retry of the graph can mark a step as done, or None."""
         if obstacle := done_steps.obstacle_of(step):
             return obstacle
-        outermost_graph = self._path(step.number)[-1]
+        outermost_graph = self.path(step.number)[-1]
         if outermost_graph != root.number:
             return "a handler called its graph; retry the caller instead"
-        if not all(job.terminal for job in self._descendants([step.number])):
+        if not all(job.terminal for job in self.descendants([step.number])):
             return "it has unfinished children; wait for them, or cancel them first"
         return None
 
@@ -246,7 +243,7 @@ class StoredGraph:
         """
         runs = {}
         for job in resumed:
-            steps = self._steps[job.number].values()
+            steps = self.steps[job.number].values()
             if not job.terminal or not steps:
                 continue
             # A run of a plain tree is also stored as a graph. Its only step is the tree's root job.
@@ -259,14 +256,14 @@ class StoredGraph:
 
     def _members(self, parent: int) -> Iterator[int]:
         """Yield a node's descendants, except the jobs that handlers called and everything below those."""
-        for child in self._children[parent]:
+        for child in self.children[parent]:
             if not self.jobs[child].called:
                 yield child
                 yield from self._members(child)
 
     def _template_name(self, number: int) -> str:
         """Return the name of the template that a step or a flow's root runs, or an empty string if there is none."""
-        name: str | None = self._step_infos[number].template or self._db.scalar(
+        name: str | None = self.step_infos[number].template or self.tx.db.scalar(
             "template_of_flow", number
         )
         return name or ""
@@ -278,7 +275,7 @@ class StoredGraph:
         the items that the loop skipped are added. A target that is a graph's root is normally left
         out, because only its failed steps need to run.
         """
-        non_roots = {job.number for job in targets if self._kind(job.number) is not StepKind.ROOT}
+        non_roots = {job.number for job in targets if self.kind(job.number) is not StepKind.ROOT}
         chosen = non_roots | {number for job in targets for number in self._failures(job)}
         # Include a root after all if its clean-up failed, or if it was cancelled or timed out. It
         # may have no failed step, and the retry would then have nothing to reset.
@@ -291,7 +288,7 @@ class StoredGraph:
             if job.terminal and (job.cancel_requested or job.timed_out)
         }
         # Items of one loop have the same siblings, so one target per parent is enough.
-        one_per_parent = {self._parents.get(number): number for number in non_roots}
+        one_per_parent = {self.parents.get(number): number for number in non_roots}
         return chosen | {
             skipped
             for number in one_per_parent.values()
@@ -300,31 +297,31 @@ class StoredGraph:
 
     def _restarted(self, chosen: set[int], path: set[int], forced: Sequence[Job]) -> set[int]:
         """Return the nodes that start from scratch, because their inputs may change or the caller asks for it."""
-        roots = {job.number for job in forced if self._kind(job.number) is StepKind.ROOT}
-        restarted = _reachable(path, self._dependents) | {
+        roots = {job.number for job in forced if self.kind(job.number) is StepKind.ROOT}
+        restarted = reachable(path, self.dependents) | {
             number for number in chosen if self._keeps_old_result(number)
         }
         restarted |= {job.number for job in forced} - roots
-        restarted |= {number for number in path if self._parents.get(number) in roots}
+        restarted |= {number for number in path if self.parents.get(number) in roots}
         # Only its template can recreate the children of a tree's root.
         tree_roots = filter(self._is_tree_root, restarted & self.jobs.keys())
-        return restarted | {self._parents[number] for number in tree_roots}
+        return restarted | {self.parents[number] for number in tree_roots}
 
     def _check_idle(self, reset: list[Job], removed: list[Job]) -> Rejection | None:
         """Reject a retry that would reset or remove a job that is running or has yet to clean up."""
-        steps = [job.number for job in reset if job.number in self._step_names]
-        for job in (*reset, *removed, *self._descendants(steps)):
+        steps = [job.number for job in reset if job.number in self.step_names]
+        for job in (*reset, *removed, *self.descendants(steps)):
             if job.state is State.ACTIVE:
                 return rejections.step_active(job, self._step_name(job.number))
         # An unfinished clean-up step must not be deleted, or its work would never be done. The
         # exception is a step in a graph that is still waiting for a slot, because nothing has run
         # there that needs cleaning up.
         awaiting_slot = [job.number for job in self.jobs.values() if job.awaits_slot]
-        unstarted = _reachable(awaiting_slot, self._children)
+        unstarted = reachable(awaiting_slot, self.children)
         for job in removed:
             is_pending_cleanup = job.graph_flags & CLEANUP and not job.terminal
             if is_pending_cleanup and job.number not in unstarted:
-                return rejections.cleaning_up(self.jobs[self._parents[job.number]])
+                return rejections.cleaning_up(self.jobs[self.parents[job.number]])
         return None
 
     def _current_templates(
@@ -348,14 +345,14 @@ class StoredGraph:
         pinned: set[int] = set()
         unfinished = {job.number for job in self.jobs.values() if not job.terminal}
         yet_to_run = (reset | unfinished) - removed
-        find_template = cache(partial(template_rows.find, self._db))
+        find_template = cache(partial(template_rows.find, self.tx.db))
         # Parents have lower numbers, so each is visited before its children.
-        for number in sorted(yet_to_run & self._step_infos.keys()):
+        for number in sorted(yet_to_run & self.step_infos.keys()):
             # A graph that a handler called is a separate run, so it inherits nothing.
-            inherits_pin = self._parents.get(number) in pinned and not self.jobs[number].called
+            inherits_pin = self.parents.get(number) in pinned and not self.jobs[number].called
             if inherits_pin:
                 pinned.add(number)
-            is_graph = bool(self._steps[number])
+            is_graph = bool(self.steps[number])
             is_affected = inherits_pin or number in resumed
             if not is_graph or not is_affected:
                 continue
@@ -386,7 +383,7 @@ class StoredGraph:
             # A template that is a plain tree of jobs runs as one step, which has the template's
             # name.
             defined = {node.key if node.step else name for node in current.spec.nodes}
-        for step_name, step_number in self._steps[number].items():
+        for step_name, step_number in self.steps[number].items():
             if step_number in yet_to_run and step_name not in defined:
                 message = f"template {name!r} no longer has the step {step_name!r}; restore it, or start a new run"
                 return Rejection("JOB_STATE", message)
@@ -394,9 +391,9 @@ class StoredGraph:
 
     def _check_version(self, number: int, name: str, current: Template | None) -> Rejection | None:
         """Reject a retry that would move a run from the version that it requires to another one."""
-        if self._kind(number) is not StepKind.ROOT:
+        if self.kind(number) is not StepKind.ROOT:
             return None
-        required = graph.step_of(graph_rows.definitions(self._db, [number])[number]).version
+        required = graph.step_of(graph_rows.definitions(self.tx.db, [number])[number]).version
         if not required or (current and current.spec.version == required):
             return None
         return Rejection(
@@ -404,30 +401,10 @@ class StoredGraph:
             f"{describe_version(name, current, required)}; restore it, or start a new run",
         )
 
-    def _check_retained(self, target: Job) -> Rejection | None:
-        """Reject a retry if retention has deleted part of the graphs around `target`.
-
-        The retry reopens those graphs, which would then count a missing step as a failure.
-        """
-        # The path starts at `target`, and leads up through the graphs that contain it.
-        path = [self.jobs[number] for number in self._path(target.number)]
-        completed = (job.number for job in path if job.state is State.COMPLETED)
-        steps_of_completed = (step for number in completed for step in self._steps[number].values())
-        has_steps = all(step in self.jobs for step in steps_of_completed)
-        # A jobless node, such as a graph or a loop, has no handler and runs from its definition.
-        has_definitions = all(job.number in self._step_infos for job in path if job.is_jobless)
-        # The path should end at the flow's root (level 1), or at a job that a durable handler
-        # called. If it ends anywhere else, an ancestor has been deleted.
-        outermost = path[-1]
-        has_ancestors = outermost.level == 1 or outermost.called
-        if has_steps and has_definitions and has_ancestors:
-            return None
-        return rejections.graph_incomplete(target)
-
     def _find_cleaning(self, path: set[int]) -> Job | None:
         """Return a graph that has stopped its steps or is cleaning up after them, if the retry would reset one."""
         for number in path:
-            parent = self.jobs.get(self._parents.get(number, 0))
+            parent = self.jobs.get(self.parents.get(number, 0))
             is_ending = (
                 parent
                 and not parent.terminal
@@ -451,9 +428,9 @@ class StoredGraph:
             FinishReason.DEADLINE_EXCEEDED,
             FinishReason.SLOT_TIMEOUT,
         )
-        for number in self._children[parent.number]:
+        for number in self.children[parent.number]:
             job = self.jobs[number]
-            is_step = number in self._step_names
+            is_step = number in self.step_names
             if is_step:
                 is_failure = self._step_counts_as_failed(job, parent_was_stopped=was_stopped)
             else:
@@ -473,7 +450,7 @@ class StoredGraph:
         even an optional step is treated as required, unless it had already failed.
         """
         was_interrupted = parent_was_stopped and step.state is not State.FAILED
-        optional = self._step_infos[step.number].optional and not was_interrupted
+        optional = self.step_infos[step.number].optional and not was_interrupted
         is_being_cancelled = step.cancel_requested and not step.terminal
         state = State.CANCELLED if is_being_cancelled else step.state
         outcome = step_rules.Outcome(
@@ -487,34 +464,17 @@ class StoredGraph:
 
     def _skipped_siblings(self, number: int) -> list[int]:
         """Return the items that a loop skipped after too many failures, if this is one of its items."""
-        loop = self._parents.get(number, 0)
-        items = self._children[loop] if self._kind(loop) is StepKind.FOR_EACH else []
+        loop = self.parents.get(number, 0)
+        items = self.children[loop] if self.kind(loop) is StepKind.FOR_EACH else []
         skipped = [item for item in items if self.jobs[item].finish_reason in step_rules.SKIPPED]
         return [node for item in skipped for node in (item, *self._failures(self.jobs[item]))]
-
-    def _path(self, number: int) -> list[int]:
-        """Return a node and the graph nodes above it whose outcomes depend on it, innermost first.
-
-        The path ends at a job that a handler called, because that handler decides what the job's
-        failure means.
-        """
-        path = [number]
-        while not self.jobs[path[-1]].called:
-            parent = self._parents.get(path[-1])
-            if not parent or not self.jobs[parent].graph_flags:
-                break
-            path.append(parent)
-        return path
-
-    def _kind(self, number: int) -> StepKind:
-        return self._step_infos[number].kind if number in self._step_infos else StepKind.JOB
 
     def _is_tree_root(self, number: int) -> bool:
         """Return whether a step is the root job of a template that is a plain tree of jobs."""
         return (
-            number in self._step_infos
-            and self._kind(number) is StepKind.JOB
-            and bool(self._step_infos[number].template)
+            number in self.step_infos
+            and self.kind(number) is StepKind.JOB
+            and bool(self.step_infos[number].template)
         )
 
     def _start_options(self, job: Job) -> Gate:
@@ -523,8 +483,8 @@ class StoredGraph:
         A step takes them from its stored definition. Any other job uses the options in `job.gate`,
         or the defaults if it has none.
         """
-        if job.number in self._step_infos:
-            return Gate(*self._step_infos[job.number].gate)
+        if job.number in self.step_infos:
+            return Gate(*self.step_infos[job.number].gate)
         return job.gate or Gate()
 
     def _keeps_old_result(self, number: int) -> bool:
@@ -535,27 +495,14 @@ class StoredGraph:
         """
         if number in self._marked_done:
             return False
-        has_children = self._kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
+        has_children = self.kind(number) in (StepKind.FOR_EACH, StepKind.TEMPLATE)
         reuses_results = has_children or self.jobs[number].durable
         return reuses_results and self.jobs[number].state is State.COMPLETED
 
     def _step_name(self, number: int) -> str:
-        while number not in self._step_names and number in self._parents:
-            number = self._parents[number]
-        return self._step_names.get(number) or self.jobs[number].name
-
-    def _descendants(self, numbers: Iterable[int]) -> list[Job]:
-        return [self.jobs[number] for number in sorted(_reachable(numbers, self._children))]
-
-
-def _reachable(starts: Iterable[int], edges: defaultdict[int, list[int]]) -> set[int]:
-    """Return every node that can be reached from `starts`. A start is included only if an edge leads to it."""
-    reached: set[int] = set()
-    level = set(starts)
-    while level:
-        level = {target for source in level for target in edges[source]} - reached
-        reached |= level
-    return reached
+        while number not in self.step_names and number in self.parents:
+            number = self.parents[number]
+        return self.step_names.get(number) or self.jobs[number].name
 
 
 def _has_progressed(job: Job) -> bool:

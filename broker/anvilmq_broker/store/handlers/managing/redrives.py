@@ -18,7 +18,7 @@ from anvilmq_broker.domain.queues.dead_letters import Chain
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.adding import adds
 from anvilmq_broker.store.handlers.common import removals
-from anvilmq_broker.store.handlers.managing import bulk_selection, edits, retries
+from anvilmq_broker.store.handlers.managing import bulk_selection, edits, retries, retry_plans
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.transaction import Transaction
@@ -98,12 +98,15 @@ def _redrive(
     if isinstance(deleted, Rejection):
         return deleted
     failed_ref = dead_letters.failed_ref(body, chain)
+    outcome: RedrivenJob | Rejection | None
     if failed_ref and (failed := tx.load(failed_ref)):
         if in_bulk and not bulk_selection.without_handled(tx, [failed]):
             return bulk_selection.HANDLED
-        outcome = queue_scope.check([failed], allowed) or _retry(
-            tx, failed, letter, body, allowed, effects
-        )
+        outcome = queue_scope.check([failed], allowed)
+        if outcome is None and in_bulk:
+            outcome = _check_approvals(tx, failed, allowed)
+        if outcome is None:
+            outcome = _retry(tx, failed, letter, body, allowed, effects)
     elif chain and not chain[-1].in_flow:
         outcome = queue_scope.check_queues([chain[-1].options.queue], allowed) or _add(
             tx, body, chain, effects
@@ -116,6 +119,15 @@ def _redrive(
         if isinstance(outcome, Rejection)
         else Applied(outcome, effects + administered("redrive", [letter]))
     )
+
+
+def _check_approvals(tx: Transaction, failed: Job, allowed: list[str] | None) -> Rejection | None:
+    """Reject a redrive by filter that would reopen a rejected approval."""
+    if failed.flow is None or failed.state not in (State.FAILED, State.CANCELLED):
+        return None
+    plan = retry_plans.for_job(tx, RetryJob(failed.ref, allowed=allowed))
+    checked = retry_plans.keep_rejections(tx, plan)
+    return checked if isinstance(checked, Rejection) else None
 
 
 def _retry(

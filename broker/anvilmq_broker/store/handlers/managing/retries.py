@@ -10,11 +10,10 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import flow, step_rules
-from anvilmq_broker.domain.jobs import lifecycle, view
+from anvilmq_broker.domain.jobs import lifecycle
 from anvilmq_broker.domain.jobs.job import OWNER, Job
 from anvilmq_broker.domain.messages.flows import (
     PlannedRetry,
-    PlannedStep,
     PlanRetry,
     RetriedFlow,
     RetryFlow,
@@ -32,14 +31,18 @@ from anvilmq_broker.store.handlers.common import (
 from anvilmq_broker.store.handlers.common.ancestry import Ancestry
 from anvilmq_broker.store.handlers.durable import failures, holds
 from anvilmq_broker.store.handlers.graphs import progress, slots
-from anvilmq_broker.store.handlers.managing import done_steps, retry_plans, retry_slots
+from anvilmq_broker.store.handlers.managing import (
+    done_steps,
+    planned_steps,
+    retry_plans,
+    retry_slots,
+)
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.protocol import Applied, Effect, administered
 from anvilmq_broker.store.rows import graph_rows, template_uses
 from anvilmq_broker.store.transaction import Transaction
 
-_MAX_PLANNED_STEPS: Final = 10_000
 _MAX_OTHER_FAILED: Final = 100
 
 
@@ -65,9 +68,7 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     # restarting the tree's root deletes the tree, and the step creates a new one. Report the job as
     # waiting for its children in that case.
     state = retried.state if retried else State.WAITING_CHILDREN
-    return Applied(
-        RetriedJob(state, later_steps, plan.pinned_templates, plan.slots.warnings), effects
-    )
+    return Applied(RetriedJob(state, later_steps, plan.pinned_templates, plan.warnings), effects)
 
 
 def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
@@ -78,7 +79,7 @@ def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
     summary = _summarize(tx, plan)
     effects = apply(tx, plan, reset_attempts=command.reset_attempts)
     if command.done is not None and plan.done:
-        effects += done_steps.complete(tx, plan.done, command.done)
+        effects += done_steps.complete(tx, plan.done, plan.done_results, command.done.token_name)
     return Applied(summary, effects)
 
 
@@ -90,32 +91,8 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
         plan = retry_plans.for_job(tx, command.retry)
     if isinstance(plan, Rejection):
         return Applied(plan, [])
-    done = {step.number for step in plan.done}
-    removed = {job.number for reset in plan.resets for job in reset.removed}
-    markable = {number for reset in plan.chosen for number in reset.markable}
-    jobs = sorted(
-        (job for reset in plan.resets for job in (*reset.jobs, *reset.removed)),
-        key=lambda job: job.number,
-    )
-    listed = jobs[:_MAX_PLANNED_STEPS]
-    ancestry = Ancestry(tx, listed)
-    # Sort by the path from the root, so that each item or nested step is listed directly below its
-    # parent.
-    listed.sort(key=lambda job: [*reversed(ancestry.above(job.number)), job.number])
-    steps = [
-        PlannedStep(
-            job.ref,
-            ancestry.path(job.number),
-            job.name,
-            view.reported_state(job, tx.now_ms),
-            jobless=job.is_jobless,
-            done=job.number in done,
-            removed=job.number in removed,
-            can_be_done=job.number in markable,
-        )
-        for job in listed
-    ]
-    return Applied(PlannedRetry(steps, len(jobs) > len(listed), _summarize(tx, plan)), [])
+    steps, is_truncated = planned_steps.describe(tx, plan)
+    return Applied(PlannedRetry(steps, is_truncated, _summarize(tx, plan)), [])
 
 
 def _summarize(tx: Transaction, plan: Plan) -> RetriedFlow:
@@ -127,7 +104,7 @@ def _summarize(tx: Transaction, plan: Plan) -> RetriedFlow:
         plan.retried_count,
         plan.pinned_templates,
         retry_plans.later_steps(tx, plan),
-        plan.slots.warnings,
+        plan.warnings,
         plan.already_done,
         tuple(ancestry.path(step.number) for step in listed),
         len(other_failed),

@@ -11,7 +11,7 @@ patterns that the request may access, or is None for all queues.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from anvilmq_broker.domain import rejections
@@ -23,11 +23,13 @@ from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.common import receipts, removals, reservations, subtrees
+from anvilmq_broker.store.handlers.common.ancestry import Ancestry
 from anvilmq_broker.store.handlers.durable import calls, failures
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.managing import bulk_selection, done_steps, retry_slots
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
 from anvilmq_broker.store.handlers.managing.retry_slots import SlotPlan
+from anvilmq_broker.store.rows import approval_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -39,6 +41,7 @@ class Plan(NamedTuple):
         calls: The changes to the calls that made those jobs fail, innermost first.
         done: The steps among the chosen jobs that are marked as done instead of running.
         already_done: The names of the steps that the request marks as done again.
+        done_results: The results of the steps in `done` that get one, by job number.
     """
 
     chosen: Sequence[Reset] = ()
@@ -46,6 +49,13 @@ class Plan(NamedTuple):
     slots: SlotPlan = SlotPlan()
     done: Sequence[Job] = ()
     already_done: tuple[str, ...] = ()
+    done_results: Mapping[int, bytes] = {}
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """Sentences to show to the user."""
+        of_resets = (warning for reset in self.resets for warning in reset.warnings)
+        return (*self.slots.warnings, *of_resets)
 
     @property
     def resets(self) -> list[Reset]:
@@ -98,7 +108,9 @@ def _for_finished_job(tx: Transaction, job: Job, command: RetryJob) -> Plan | Re
     """Plan the retry of a finished job or graph node. With `restart`, it starts from scratch."""
     if job.graph_flags:
         assert job.flow is not None
-        reset = StoredGraph(tx, job.flow).plan([job], command.allowed, restart=command.restart)
+        reset = StoredGraph(tx, job.flow).plan(
+            [job], command.allowed, restart=command.restart, is_named=True
+        )
     elif command.restart:
         reset = _restart(tx, job, command.allowed)
     else:
@@ -191,12 +203,12 @@ def _for_done_steps(
         return Plan(already_done=steps.already_done)
     root = nodes[0]
     reset = StoredGraph(tx, command.flow, nodes).plan_with_done(
-        root, steps.to_mark, command.allowed
+        root, steps.to_mark, steps.results, command.allowed
     )
     plan = build(tx, [reset], command.allowed, list(steps.to_mark.values()))
     if isinstance(plan, Rejection):
         return plan
-    return plan._replace(already_done=steps.already_done)
+    return plan._replace(already_done=steps.already_done, done_results=steps.results)
 
 
 def build(
@@ -298,6 +310,32 @@ def _graphs_by_flow(jobs: Sequence[Job]) -> dict[JobRef, list[Job]]:
         if job.graph_flags and job.flow is not None:
             by_flow[job.flow].append(job)
     return by_flow
+
+
+def rejected_approvals(tx: Transaction, plan: Plan) -> list[Job]:
+    """Return the approvals that someone has rejected, and that a plan would ask for again."""
+    candidates = {
+        job.number: job
+        for reset in plan.resets
+        for job in (*reset.jobs, *reset.removed)
+        if job.is_jobless and job.state is State.CANCELLED
+    }
+    decisions = approval_rows.decisions(tx.db, sorted(candidates))
+    return [candidates[number] for number in sorted(decisions) if not decisions[number].approved]
+
+
+def keep_rejections(tx: Transaction, plan: Plan | Rejection) -> Plan | Rejection:
+    """Refuse a plan that reopens a rejected approval. Only a request that names its target may do that."""
+    if isinstance(plan, Rejection):
+        return plan
+    rejected = rejected_approvals(tx, plan)
+    if not rejected:
+        return plan
+    path = Ancestry(tx, rejected).path(rejected[0].number)
+    return Rejection(
+        "JOB_STATE",
+        f"approval {path!r} was rejected; to ask for it again, retry its flow by its ID",
+    )
 
 
 def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:

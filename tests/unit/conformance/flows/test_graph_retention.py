@@ -1,0 +1,220 @@
+"""A graph keeps its jobs until its root completes, unless their retention is explicit or the disk is full."""
+
+import pytest
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.messages.adding import PolicyPatch
+from anvilmq_broker.domain.messages.flows import MergeFlow, RetryFlow
+from anvilmq_broker.domain.messages.jobs import DeleteJob
+from anvilmq_broker.domain.messages.maintenance import Prune
+from anvilmq_broker.domain.queues import retention
+from tests.support import bundles
+from tests.support.graphs import RunningGraph, add_graph, compiled_nodes, step, store_template
+from tests.support.rules import rule
+
+pytestmark = pytest.mark.usefixtures("consistent_store")
+
+HOUR = 3_600_000
+DAY = 24 * HOUR
+ITEMS = "items"
+"""The queue of the loop's items. The graph's other jobs are in the default queue."""
+
+
+def steps(**item_fields):
+    return (
+        step("first"),
+        step("load", "first", for_each=[1, 2], job={"queue": ITEMS, **item_fields}),
+        step("approve", "load", signal=0),
+        step("report", "approve", data="$(steps.load.items)"),
+    )
+
+
+def run_until_approval(graph):
+    """Complete the loop, and return its items."""
+    graph.complete("first")
+    for _ in range(2):
+        graph.store.settle_one(bundles.complete(graph.store.start(ITEMS), b"1"))
+    return [graph["load/0"], graph["load/1"]]
+
+
+def waiting_run(store, **item_fields):
+    graph = add_graph(store, *steps(**item_fields))
+    return graph, run_until_approval(graph)
+
+
+def wait(store, duration_ms):
+    store.clock.advance(duration_ms)
+    store.prune_all()
+
+
+def count_stored(store, jobs):
+    return sum(map(store.exists, jobs))
+
+
+def add_completed(store, count):
+    store.clock.advance(1)
+    store.add(*[bundles.new_job(ITEMS)] * count)
+    store.settle(*map(bundles.complete, store.claim(count, ITEMS)))
+
+
+@rule("1.12")
+def test_step_after_a_late_approval_reads_the_items_of_a_loop(store):
+    graph, _ = waiting_run(store)
+    wait(store, 30 * DAY)
+    graph.signal("approve")
+    assert [item["result"] for item in graph.complete("report")] == [1, 1]
+
+
+@rule("1.12")
+def test_steps_of_a_nested_template_outlive_their_default_retention(store):
+    store_template(store, "inner", step("work"), step("skipped", "work", run_if="failed"))
+    graph = add_graph(store, step("nested", template="inner"), step("approve", "nested", signal=0))
+    graph.complete("work")
+    before = graph.states()
+    wait(store, 30 * DAY)
+    assert graph.states() == before
+
+
+@rule("1.12")
+def test_called_graph_keeps_its_items(store):
+    store.add_one(name="caller")
+    root, *others = compiled_nodes(*steps())
+    call = [replace(root, key="call"), *others]
+    merged = store.send(MergeFlow(call, lease=bundles.lease(store.start()), call=True))
+    items = run_until_approval(RunningGraph(store, merged.nodes[0]))
+    wait(store, 3 * DAY)
+    assert count_stored(store, items) == 2
+
+
+@rule("1.12")
+@pytest.mark.parametrize("restarts", [False, True])
+def test_default_retention_counts_from_the_completion_of_the_root(store, restarts):
+    graph, items = waiting_run(store)
+    jobs = [*items, graph["first"], graph["load"]]
+    wait(store, 3 * DAY)
+    graph.signal("approve")
+    graph.complete("report")
+    wait(store, DAY - 1)
+    if restarts:
+        store.reopen()
+    assert count_stored(store, jobs) == 4
+    wait(store, 2)
+    assert store.store.counts() == {}
+
+
+@rule("1.12")
+def test_items_expire_a_day_after_a_root_that_is_kept_longer(store):
+    store.send(bundles.configure(defaults=PolicyPatch(retain_completed_ms=30 * DAY)))
+    graph, items = waiting_run(store)
+    wait(store, 3 * DAY)
+    graph.signal("approve")
+    graph.complete("report")
+    wait(store, DAY - 1)
+    assert count_stored(store, items) == 2
+    store.reopen()
+    wait(store, 2)
+    assert count_stored(store, items) == 0
+    assert store.exists(graph.ref)
+
+
+@rule("1.12")
+def test_retry_of_a_failed_run_does_not_release_its_items(store):
+    graph, items = waiting_run(store)
+    graph.signal("approve")
+    for _ in range(2):
+        graph.fail("report")
+        wait(store, 6 * DAY)
+        store.send(RetryFlow(graph.ref))
+    assert count_stored(store, items) == 2
+
+
+@rule("1.12")
+@pytest.mark.parametrize("removal", ["retention", "request"])
+def test_items_go_with_a_failed_root(store, removal):
+    graph, _ = waiting_run(store)
+    graph.signal("approve")
+    graph.fail("report")
+    wait(store, 3 * DAY)
+    if removal == "request":
+        store.send(DeleteJob(graph.ref))
+    else:
+        wait(store, 4 * DAY + 1)
+    assert store.store.counts() == {}
+
+
+@rule("1.12")
+def test_default_count_applies_only_after_the_root_has_completed(store):
+    graph, items = waiting_run(store)
+    for _ in range(10):
+        add_completed(store, retention.DEFAULT.max_completed // 10)
+    store.prune_all()
+    assert count_stored(store, items) == 2
+    graph.signal("approve")
+    graph.complete("report")
+    store.prune_all()
+    assert count_stored(store, items) == 0
+
+
+@rule("1.12")
+def test_explicit_count_removes_items(store):
+    store.send(bundles.configure(ITEMS, max_completed=1))
+    _, items = waiting_run(store)
+    add_completed(store, 1)
+    store.prune_all()
+    assert count_stored(store, items) == 0
+
+
+@rule("1.12")
+def test_explicit_time_of_a_job_removes_it(store):
+    _, items = waiting_run(store, policy={"retain_completed_ms": HOUR})
+    wait(store, HOUR + 1)
+    assert count_stored(store, items) == 0
+
+
+@rule("1.12")
+def test_explicit_time_of_a_queue_also_removes_the_items_that_it_already_keeps(store):
+    _, items = waiting_run(store)
+    wait(store, 3 * DAY)
+    store.send(bundles.configure(ITEMS, defaults=PolicyPatch(retain_completed_ms=4 * DAY)))
+    wait(store, DAY - 1)
+    assert count_stored(store, items) == 2
+    wait(store, 2)
+    assert count_stored(store, items) == 0
+
+
+@rule("1.12")
+def test_low_disk_space_removes_kept_items_after_other_jobs(store, monkeypatch):
+    _, items = waiting_run(store)
+    wait(store, 3 * DAY)
+    add_completed(store, 1)
+    monkeypatch.setattr(store.store.database, "bytes_to_free", lambda **_: 1)
+    remaining = []
+    while store.store.should_free_space():
+        store.send(Prune(1, free_space=True))
+        remaining.append(count_stored(store, items))
+    assert remaining == [2, 1, 0]
+
+
+def test_removing_a_job_outside_a_flow_runs_the_same_statements_beside_kept_jobs(store, monkeypatch):
+    def statements_of_removal():
+        store.add_one(queue="plain")
+        store.settle_one(bundles.complete(store.start("plain")))
+        store.clock.advance(DAY + 1)
+        names = []
+        with monkeypatch.context() as patch:
+            for method in ("run", "run_rows", "run_each", "run_pairs"):
+                run = getattr(store.store.database, method)
+
+                def record(name, *args, run=run, **options):
+                    names.append(name)
+                    return run(name, *args, **options)
+
+                patch.setattr(store.store.database, method, record)
+            assert store.prune().jobs == 1
+        return names
+
+    statements_of_removal()  # The first pass also removes events.
+    alone = statements_of_removal()
+    waiting_run(store)
+    wait(store, 3 * DAY)
+    assert set(statements_of_removal()) <= set(alone)

@@ -1,0 +1,180 @@
+"""A retry that needs removed jobs or an expired workspace is refused, by every route."""
+
+import json
+
+import pytest
+
+from anvilmq_broker.gateway.status import Failure
+from tests.support.bundles import QUEUE
+from tests.support.graphs import step
+from tests.support.rules import rule
+
+HOUR = 3_600_000
+BRIEF = {"policy": {"max_attempts": 1, "retain_completed_ms": 1}}
+
+
+async def job_at(api, flow_id, path):
+    node = (await api.call("GetFlow", job_id=flow_id)).root
+    for key in path.split("."):
+        (node,) = [child for child in node.children if child.job.node_key == key]
+    return node.job.job_id
+
+
+async def error_of(api, rpc, **fields):
+    """Return the error of a retry, after checking that its dry run has the same one and that nothing changed."""
+    before = await api.stored()
+    with pytest.raises(Failure) as planned:
+        await api.call("PlanRetry", **{"job" if rpc == "RetryJob" else "flow": fields})
+    with pytest.raises(Failure) as refused:
+        await api.call(rpc, **fields)
+    assert refused.value.status.message == planned.value.status.message
+    assert await api.stored() == before
+    return refused.value.status.message
+
+
+async def pay_with_one_failure(api, *later_steps, **loop_fields):
+    flow_id = await api.add_graph(step("pay", for_each=[0, 1, 2], job=BRIEF, **loop_fields), *later_steps)
+    *paid, declined = await api.claim(3, QUEUE)
+    for delivery in paid:
+        await api.settle(delivery)
+    await api.settle(declined, "FAIL")
+    return flow_id
+
+
+@rule("9.9")
+async def test_retry_of_an_item_is_refused_once_its_siblings_are_gone_and_the_remedy_says_what_it_repeats(api):
+    flow_id = await pay_with_one_failure(api, step("report", "pay"), max_failures=1)
+    await api.work(fail=["report"])
+    await api.engine.advance(HOUR)
+    message = await error_of(api, "RetryJob", job_id=await job_at(api, flow_id, "pay.2"))
+    assert message.endswith("to run those jobs again, use --from pay")
+    response = await api.call("RetryJob", job_id=await job_at(api, flow_id, "pay"))
+    assert response.warnings == ["step 'pay' also repeats 2 of its jobs that have been removed"]
+    assert await api.work() == ["pay", "pay", "pay", "report"]
+
+
+@rule("9.9")
+async def test_retry_that_needs_no_removed_item_goes_ahead(api):
+    flow_id = await pay_with_one_failure(api, step("report", "pay", data="$(steps.pay.result)"), max_failures=1)
+    await api.work(fail=["report"])
+    await api.engine.advance(HOUR)
+    await api.call("RetryFlow", flow_id=flow_id)
+    assert await api.work() == ["report"]
+
+
+@rule("9.9")
+async def test_retry_of_a_step_that_reads_removed_items_is_refused(api):
+    flow_id = await pay_with_one_failure(api, step("report", "pay", data="$(steps.pay.items)"), max_failures=1)
+    await api.work(fail=["report"])
+    await api.engine.advance(HOUR)
+    assert (await error_of(api, "RetryFlow", flow_id=flow_id)).endswith("use --from pay")
+
+
+@rule("9.9")
+async def test_deleted_item_of_a_failed_loop_runs_again_only_if_the_retry_names_the_loop(api):
+    flow_id = await pay_with_one_failure(api)
+    await api.call("DeleteJob", job_id=await job_at(api, flow_id, "pay.0"))
+    assert (await error_of(api, "RetryFlow", flow_id=flow_id)).endswith("use --from pay")
+    await api.call("RetryJob", job_id=await job_at(api, flow_id, "pay"))
+    assert await api.work() == ["pay", "pay"]
+
+
+@rule("9.9")
+async def test_retry_inside_a_template_that_has_lost_a_step_names_the_template(api):
+    await api.put_template("inner", step("build", job=BRIEF), step("publish", "build"))
+    flow_id = await api.add_graph(step("site", template="inner"), step("approve", "site", signal=0))
+    await api.work()
+    await api.engine.advance(HOUR)
+    message = await error_of(api, "RetryJob", job_id=await job_at(api, flow_id, "site.publish"))
+    assert message.endswith("use --from site")
+    await api.call("RetryJob", job_id=await job_at(api, flow_id, "site"))
+    assert await api.work() == ["build", "publish"]
+
+
+async def fail_after_download(api, *last_steps, keep_failed_s=3_600, item_fields=None):
+    """Fail `connect` after a loop has written files, and record that as a runner does.
+
+    Without `keep_failed_s`, only the item has a record, as with an older runner.
+    """
+    download = step("download", for_each=[1], job=item_fields or {})
+    flow_id = await api.add_graph(download, step("connect", "download"), *last_steps)
+    (item,) = await api.claim(1, QUEUE)
+    use = {"anvilmq.io/workspace": "uid"}
+    records = {item.job_id: use}
+    if keep_failed_s is not None:
+        of_run = use | {
+            "anvilmq.io/workspace-keep-failed-seconds": keep_failed_s,
+            "anvilmq.io/workspace-handlers": {QUEUE: ["download", "load"]},
+        }
+        records |= {flow_id: of_run, await job_at(api, flow_id, "download"): of_run}
+    for job_id, record in records.items():
+        await api.call("ReportProgress", job_id=job_id, progress_json=json.dumps(record), without_lease=True)
+    await api.settle(item)
+    await api.work(fail=["connect"])
+    return flow_id
+
+
+@rule("9.9")
+@pytest.mark.parametrize("item_fields", [None, BRIEF], ids=["item kept", "item removed"])
+@pytest.mark.parametrize("load_fields", [{}, {"for_each": [1]}], ids=["step", "loop"])
+async def test_retry_is_refused_once_the_workspace_has_expired_and_its_remedy_works(api, item_fields, load_fields):
+    flow_id = await fail_after_download(api, step("load", "connect", **load_fields), item_fields=item_fields)
+    await api.engine.advance(HOUR - 1_000)
+    assert (await api.call("PlanRetry", flow={"flow_id": flow_id})).warnings == []
+    await api.engine.advance(1_000)
+    assert await error_of(api, "RetryFlow", flow_id=flow_id) == (
+        "the retry needs files from a workspace that was kept for only 3600 seconds after its run ended; "
+        "start a new run, or use --from download"
+    )
+    await api.call("RetryJob", job_id=await job_at(api, flow_id, "download"))
+    assert await api.work() == ["download", "connect", "load"]
+
+
+@rule("9.9")
+async def test_filter_skips_a_run_whose_workspace_has_expired(api):
+    flow_id = await fail_after_download(api, step("load", "connect"))
+    await api.engine.advance(HOUR)
+    (run,) = (await api.call("RetryJobs", filter={"queue": QUEUE}, dry_run=True)).planned_runs
+    assert run.flow_id == flow_id
+    assert run.skip_reason.endswith("use --from download")
+    assert (await api.call("RetryJobs", filter={"queue": QUEUE})).retried_count == 0
+
+
+@rule("9.9")
+async def test_retry_whose_steps_do_not_mount_the_expired_workspace_goes_ahead(api):
+    flow_id = await fail_after_download(api, step("notify", "connect"))
+    await api.engine.advance(HOUR)
+    assert (await api.call("RetryFlow", flow_id=flow_id)).warnings == []
+    assert await api.work() == ["connect", "notify"]
+
+
+@rule("9.9")
+@pytest.mark.parametrize(
+    "last_step",
+    [step("nested", "connect", template="inner"), step("load", "connect", run_if="failed")],
+    ids=["template", "runs only after a failure"],
+)
+async def test_retry_warns_if_a_step_may_need_the_expired_workspace(api, last_step):
+    await api.put_template("inner", step("work"))
+    flow_id = await fail_after_download(api, last_step)
+    await api.engine.advance(HOUR)
+    (warning,) = (await api.call("RetryFlow", flow_id=flow_id)).warnings
+    assert warning.endswith("if a step fails because it needs the files, start a new run, or use --from download")
+
+
+@rule("9.9")
+async def test_retry_of_an_older_run_warns_after_the_default_keep_time(api):
+    flow_id = await fail_after_download(api, step("load", "connect"), keep_failed_s=None)
+    await api.engine.advance(24 * HOUR)
+    (warning,) = (await api.call("RetryFlow", flow_id=flow_id)).warnings
+    assert warning.startswith("the workspace may have expired")
+
+
+@rule("9.9")
+async def test_loop_with_removed_items_is_assumed_to_have_used_the_workspace_of_an_older_run(api):
+    flow_id = await api.add_graph(step("download", for_each=[1], job=BRIEF), step("load", "download"))
+    await api.work()
+    load_id = await job_at(api, flow_id, "load")
+    await api.call("ReportProgress", job_id=load_id, progress_json='{"anvilmq.io/workspace": "a"}', without_lease=True)
+    await api.engine.advance(HOUR)
+    assert (await error_of(api, "RetryJob", job_id=load_id)).endswith("use --from download")
