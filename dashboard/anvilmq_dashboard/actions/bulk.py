@@ -18,14 +18,17 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.admin import Admin
+from anvilmq.tooling import run_times
 from anvilmq.tooling.action_pages import ActionPages, ActionResult
 from anvilmq_dashboard.actions import single
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
+from anvilmq_proto.v1.flow_service_pb2 import RunTime
 
 _MAX_OPERATIONS: Final = 16
+_MAX_SHOWN_RUNS: Final = 50
 _JOB_REQUESTS: Final[dict[str, Any]] = {
     "retry": job_api.RetryJobsRequest,
     "redrive": job_api.RedriveJobsRequest,
@@ -142,6 +145,17 @@ class _Operation:
                 except errors.CallError as error:
                     # The user needs the totals so far, which an error page would not show.
                     self.error = str(error)
+
+    @property
+    def shown_runs(self) -> list[job_api.PlannedRun]:
+        """The plans that the confirmation lists, starting with the runs that are skipped."""
+        runs = sorted(self.counting.result.runs, key=lambda run: not run.skip_reason)
+        return runs[:_MAX_SHOWN_RUNS]
+
+    @staticmethod
+    def time_of(run: job_api.PlannedRun) -> str:
+        """Describe the time that a planned run is for."""
+        return run_times.describe(RunTime(at_ms=run.run_time_ms, time_zone=run.time_zone))
 
 
 async def start(context: Context) -> Response:

@@ -161,24 +161,31 @@ async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
     """Mark a step as done, together with the other steps that the user has ticked. Return the confirmation."""
     if not context.param("id"):
         raise HTTPException(400, "The id of the step is required.")
-    # The checkbox of each other step is named "also-" followed by its ID.
-    others = [name.removeprefix("also-") for name in form if name.startswith("also-")]
-    result_json = _json(form, "result").decode() if form.get("result", "").strip() else ""
-    if others and result_json:
-        raise HTTPException(
-            400, "A result applies to a single step. Clear the result, or the other steps."
-        )
-    return await retries.mark_done(
-        context, context.param("flow"), [context.param("id"), *others], result_json
-    )
+    result_inputs = {context.param("id"): "result"}
+    for name in form:
+        # The inputs of each other step are named "also-" and "result-", followed by its ID.
+        if name.startswith("also-"):
+            job_id = name.removeprefix("also-")
+            result_inputs[job_id] = f"result-{job_id}"
+    results = {}
+    for job_id, name in result_inputs.items():
+        if not form.get(name, "").strip():
+            continue
+        try:
+            results[job_id] = _json(form, name, label="result").decode()
+        except HTTPException as error:
+            job = (await context.admin.get_job(job_api.GetJobRequest(job_id=job_id))).job
+            path = await step_path(context, job, {})
+            raise HTTPException(400, f"Step {path or job.name}: {error.detail}") from None
+    return await retries.mark_done(context, context.param("flow"), list(result_inputs), results)
 
 
-def _json(form: Mapping[str, str], name: str) -> bytes:
+def _json(form: Mapping[str, str], name: str, *, label: str = "") -> bytes:
     data = form.get(name, "").encode()
     try:
         msgspec.json.decode(data, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise HTTPException(400, f"The {name} is not valid JSON: {error}.") from None
+        raise HTTPException(400, f"The {label or name} is not valid JSON: {error}.") from None
     return data
 
 

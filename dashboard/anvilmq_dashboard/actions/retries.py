@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -83,10 +83,15 @@ async def retry_step(context: Context, job_id: str) -> str:
     return f"The step and the steps after it will run again.{warnings(response.later_steps, response.warnings)}"
 
 
-async def mark_done(context: Context, flow_id: str, steps: Sequence[str], result_json: str) -> str:
-    """Mark steps as done and retry the rest of their flow. Return the confirmation."""
-    request = flow_api.RetryFlowRequest(flow_id=flow_id, done_result_json=result_json)
-    retry_plans.set_done(request, steps)
+async def mark_done(
+    context: Context, flow_id: str, steps: Sequence[str], results: Mapping[str, str]
+) -> str:
+    """Mark steps as done and retry the rest of their flow. Return the confirmation.
+
+    `results` has the JSON result of any of the steps.
+    """
+    request = flow_api.RetryFlowRequest(flow_id=flow_id)
+    retry_plans.set_done(request, steps, results)
     response = await _send_flow_retry(context, request)
     newly_done_count = len(set(steps)) - len(response.already_done_steps)
     if not newly_done_count:

@@ -93,6 +93,21 @@ async def test_failed_nightly_run_is_understood_and_repaired_from_its_page(site,
     assert health.last_success_at_ms == (await site.job(flow_id)).finished_at_ms
 
 
+async def test_several_steps_are_marked_as_done_with_their_results(site, page):
+    total = graphs.step("total", data=["$(steps.eu.result)", "$(steps.us.result)"], job=JOB)
+    flow_id = await add_flow(site, graphs.step("eu", job=JOB), graphs.step("us", job=JOB), total)
+    await site.work("etl", 2, error="Error: no space")
+    await sign_in(page, f"/flows/{flow_id}")
+    await page.get_by_role("button", name="Mark as done…").first.click()
+    await page.get_by_label("Result as JSON").fill("1")
+    await expect(page.get_by_label("JSON result of us")).to_be_hidden()
+    await page.get_by_label("Also mark us as done").check()
+    await page.get_by_label("JSON result of us").fill("2")
+    await press(page, "Mark as done")
+    await shows(page, "#toast", "2 steps were marked as done")
+    assert [json.loads(job.data) for job in await site.claim("etl")] == [[1, 2]]
+
+
 async def test_backfill_is_previewed_stopped_and_resumed(site, page):
     async def preview():
         await press(page, "Backfill…")

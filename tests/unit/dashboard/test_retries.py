@@ -52,6 +52,17 @@ async def test_other_failed_steps_can_be_marked_in_the_same_request(site, flow_i
     assert "already done" in text_of(await site.http.post(save, data={field: "on"}))
 
 
+async def test_each_step_that_is_marked_as_done_gets_its_own_result(site, flow_id):
+    first, second = [link.partition("=")[2] for link in await links(site, flow_id, "/edit/done")]
+    assert f'name="result-{second}"' in (await site.http.post(f"/edit/done?id={first}")).text
+    save = f"/save/done?id={first}&flow={flow_id}"
+    form = {"result": '"a"', f"also-{second}": "on", f"result-{second}": "{"}
+    assert "Step pay.1: The result is not valid JSON" in text_of(await site.http.post(save, data=form))
+    assert (await site.job(first)).state == JOB_STATE_FAILED
+    await site.http.post(save, data=form | {f"result-{second}": '"b"'})
+    assert [(await site.job(job_id)).result for job_id in (first, second)] == [b'"a"', b'"b"']
+
+
 async def test_only_steps_that_the_broker_can_mark_are_offered(site):
     failing = spec("etl", policy=ONCE)
     unresolvable = spec("etl", data=b'"$(steps.list.result.missing)"')

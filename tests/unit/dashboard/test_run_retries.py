@@ -5,10 +5,11 @@ import re
 import pytest
 
 from anvilmq_proto.v1 import types_pb2 as types
-from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
+from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest, RetryFlowRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest, UpsertSchedulerRequest
 from tests.support import graphs
 from tests.support.dashboard_site import text_of
+from tests.unit.dashboard.forms import confirm, post
 
 JOB = {"queue": "etl"}
 NEW_YEAR_2020_MS = 1_577_836_800_000
@@ -47,6 +48,28 @@ async def test_plans_are_shown_before_anything_is_retried(site, runs):
     assert f"{runs[0]} For 2020-01-01 00:00:00 UTC These steps will run: copy, load." in text
     assert f"{runs[1]} For 2020-01-02 00:00:00 UTC These steps will run: load." in text
     assert await site.claim("etl", 5) == []
+
+
+async def test_bulk_retry_lists_the_plans_and_retries_as_many_jobs_as_it_announced(site, runs):
+    prompt = await post(site, "/bulk/job/retry?state=failed")
+    text = text_of(prompt)
+    assert "Retry 5 jobs?" in text
+    assert f"daily {runs[0]} For 2020-01-01 00:00:00 UTC These steps will run: copy, load." in text
+    assert f"daily {runs[1]} For 2020-01-02 00:00:00 UTC These steps will run: load." in text
+    assert "Retried 5 jobs" in text_of(await confirm(site, prompt))
+
+
+async def test_bulk_retry_explains_a_run_that_it_will_skip(site):
+    root = graphs.root(
+        graphs.step("copy", job=JOB), graphs.step("mail", "copy", run_if="failed", job={"queue": "mail"})
+    )
+    flow_id = (await site.admin.add_flow(AddFlowRequest(root=root))).flow_id
+    await site.work("etl", error="Error: down")
+    await site.claim("mail")
+    prompt = await post(site, "/bulk/job/retry?state=failed")
+    assert "No job can be retried" in text_of(prompt)
+    assert re.search(rf"{flow_id} (For \S+ \S+ UTC )?Will not be retried:", text_of(prompt))
+    assert "confirmed=1" not in prompt.text
 
 
 async def test_confirmed_runs_are_retried_oldest_first(site, runs):
