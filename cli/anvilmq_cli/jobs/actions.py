@@ -347,9 +347,15 @@ class ActionRunner:
         elif dry_run and runs and printer.format is not Format.NAME:
             printer.value([printer.as_json(run) for run in runs])
         planned_runs.warn_of_skipped(terminal, runs)
-        if dry_run:
-            for warning in self._preview.warnings:
-                terminal.error(f"warning: {warning}")
+        if not dry_run:
+            return
+        for reason, message in sorted(self._preview.skip_reasons.items()):
+            # The warnings about runs and handled failures have already explained those.
+            is_explained = reason == "JOB_STATE" and (runs or self._handled)
+            if not is_explained:
+                terminal.error(f"warning: skipping a job: {message} ({reason})")
+        for warning in self._preview.warnings:
+            terminal.error(f"warning: {warning}")
 
     async def _count_on_broker(self, request: FilterRequest) -> int | None:
         """Return the number of matches, or None if the jobs must be processed one by one."""

@@ -3,6 +3,8 @@
 import pytest
 
 from anvilmq_broker.domain.state import State
+from anvilmq_broker.gateway import validate
+from anvilmq_broker.gateway.status import Failure
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
 from tests.support.rules import rule
@@ -235,3 +237,11 @@ async def test_one_retry_takes_a_result_for_each_item_and_cleans_up_once(api):
     assert total.data == b"[5,6]"
     await api.settle(total)
     assert await api.work() == ["notify"]
+
+
+async def test_long_list_of_steps_is_rejected_without_checking_each_name(api, monkeypatch):
+    checked = []
+    monkeypatch.setattr(validate, "without_nul", lambda _value, field: checked.append(field))
+    with pytest.raises(Failure, match="must have at most 1000 steps, got 5000"):
+        await api.call("RetryFlow", flow_id="any", done_steps=["a"] * 5_000)
+    assert checked == ["flow_id"]
