@@ -13,7 +13,7 @@ PACKAGES = ("broker", "common", "proto", "sdk")
 
 def process(commit, directory):
     """Return the broker of a release from the Git history."""
-    git_history.extract(commit, directory, *PACKAGES)
+    git_history.extract(commit, directory)
     path = os.pathsep.join(str(directory / package) for package in PACKAGES)
     return BrokerProcess(directory, settings={"PYTHONPATH": path})
 
