@@ -341,7 +341,7 @@ class Env:
         Args:
             step: A step's path, such as "load", "load.0" for one item, or "build.push" inside a
                 nested template. It can also be a pattern such as "*", or the name of a scheduler or
-                a job.
+                a job. A step of a template is also stubbed wherever that template is nested.
             function: Returns the result for a call, and can be async. An exception fails the
                 attempt, except that an AssertionError fails the test.
             result: The step's result. It passes through the limits of the step's `resultFrom`.

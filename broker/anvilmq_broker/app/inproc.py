@@ -11,6 +11,7 @@ import logging
 import os
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -18,6 +19,7 @@ from google.protobuf.message import Message
 from google.rpc import status_pb2
 
 from anvilmq_broker.clock import Clock, SystemClock
+from anvilmq_broker.domain.errors import StartupError, StoreError
 from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine, ManualClock
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Open
@@ -30,7 +32,7 @@ from anvilmq_broker.gateway.streams.wire import Broken
 from anvilmq_broker.gateway.telemetry import Telemetry
 from anvilmq_broker.store.memory import MemoryStore
 
-__all__ = ["Failure", "Inproc", "in_memory", "in_real_time"]
+__all__ = ["Failure", "Inproc", "SavableInproc", "StartupError", "StoreError", "in_memory"]
 
 DEADLINE_EXCEEDED: Final = 4
 PING_EVERY_MS: Final = 10_000
@@ -143,11 +145,29 @@ def in_memory(
     ), engine
 
 
-def in_real_time() -> Inproc:
-    """Create an in-memory broker on the system's clock. It logs only problems, unless structlog has been configured."""
-    if not structlog.is_configured():
-        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
-    return Inproc(InprocEngine(MemoryStore(rng=SystemRandomSource(os.urandom)), SystemClock()))
+class SavableInproc(Inproc):
+    """A broker on the system's clock that flushes nothing to disk, but can save a copy of its data.
+
+    It logs only problems, unless structlog has been configured.
+
+    Args:
+        path: A disposable copy of a saved database to continue from. Without one, the broker starts
+            empty and in memory.
+    """
+
+    def __init__(self, path: Path | None = None) -> None:
+        if not structlog.is_configured():
+            bound_logger = structlog.make_filtering_bound_logger(logging.WARNING)
+            structlog.configure(wrapper_class=bound_logger)
+        self._store = MemoryStore(rng=SystemRandomSource(os.urandom), scratch_file=path)
+        super().__init__(InprocEngine(self._store, SystemClock()))
+
+    def save(self, path: Path) -> None:
+        """Write the data to a file that is empty or missing. Raises OSError."""
+        try:
+            self._store.save_copy(path)
+        except StoreError as error:
+            raise OSError(str(error)) from error
 
 
 class _Channel:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-from collections.abc import Iterator
-from typing import Final, NamedTuple
+from collections.abc import Coroutine, Iterator
+from typing import Any, Final, NamedTuple, TypeVar
 
 from anvilmq import errors
 from anvilmq.admin import Admin
@@ -18,6 +18,7 @@ from anvilmq_cli.local.approving import Approver
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 
+T = TypeVar("T")
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -39,10 +40,11 @@ class Interrupts:
     def __init__(self) -> None:
         self.first = asyncio.Event()
         self.second = asyncio.Event()
+        self._next = asyncio.Event()
 
     @contextlib.contextmanager
     def handled(self) -> Iterator[None]:
-        """Count SIGINT, SIGTERM and SIGHUP during the block, instead of letting them end the process."""
+        """Count SIGINT, SIGTERM and SIGHUP in the block, so that they do not end the process."""
         loop = asyncio.get_running_loop()
         for number in _SIGNALS:
             loop.add_signal_handler(number, self._count)
@@ -52,11 +54,23 @@ class Interrupts:
             for number in _SIGNALS:
                 loop.remove_signal_handler(number)
 
+    async def unless_signalled(self, work: Coroutine[Any, Any, T]) -> T | None:
+        """Return the result of `work`, or cancel it and return None at the next signal."""
+        self._next.clear()
+        task = asyncio.create_task(work)
+        signalled = asyncio.create_task(self._next.wait())
+        await asyncio.wait([task, signalled], return_when=asyncio.FIRST_COMPLETED)
+        signalled.cancel()
+        task.cancel()
+        await asyncio.wait([task])
+        return None if task.cancelled() else task.result()
+
     def _count(self) -> None:
         """Set `first` on the first signal, and `second` on any later one."""
         if self.first.is_set():
             self.second.set()
         self.first.set()
+        self._next.set()
 
 
 async def follow(

@@ -33,11 +33,10 @@ def print_steps(
     for step in failed_steps(root):
         if step.job.job_id not in printer.explained_jobs:
             printer.print_message(step.path, f"error: {_reason(step.job)}")
-    duration = time_text.short(root.job.finished_at_ms - root.job.created_at_ms)
-    title = [root.job.name, flow_steps.describe_flow(root)]
-    if not kept:
-        title.append(duration)  # It would include the time between the commands.
-    cli.terminal.note(_GAP.join(title))
+    # A resumed run counts only this command's time.
+    started_at_ms = max(root.job.created_at_ms, printer.created_at_ms)
+    duration = time_text.short(root.job.finished_at_ms - started_at_ms)
+    cli.terminal.note(_GAP.join([root.job.name, flow_steps.describe_flow(root), duration]))
     rows = [_HEADER]
     for step in flow_steps.outline(root):
         span = step.span(cli.now_ms())
@@ -121,7 +120,7 @@ def _stubbed_items(loop: FlowStep, stubbed: Mapping[str, str]) -> str:
         return ""
     if not loop.node.step.template:
         is_whole_loop = len(inner_paths) == loop.job.child_count
-        return "stubbed" if is_whole_loop else f"{len(inner_paths)} stubbed"
+        return "all stubbed" if is_whole_loop else f"{len(inner_paths)} stubbed"
     names = {".".join(key for key in path if not key.isdecimal()) for path in inner_paths}
     return f"stubbed: {' '.join(sorted(names))}"
 

@@ -43,6 +43,7 @@ class StartedJob(NamedTuple):
     """A job that this command has started, and the stub that replaced it, if any."""
 
     names: Names
+    queue: str
     stub: Stub | None
 
 
@@ -72,7 +73,7 @@ class StepPrinter(Listener):
 
     def started(self, names: Names, job: Job, stub: Stub | None) -> None:
         """Record and print the start of an attempt."""
-        self.jobs[job.id] = StartedJob(names, stub)
+        self.jobs[job.id] = StartedJob(names, job.queue, stub)
         self.explained_jobs.discard(job.id)
         self._jobs_that_may_retry.discard(job.id)
         self._recent_lines[names.path] = deque(maxlen=_QUOTABLE_LINES)
@@ -132,7 +133,7 @@ class StepPrinter(Listener):
             task.cancel()
 
     async def _watch_backoffs(self, admin: Admin) -> None:
-        """Ask the broker about each failed job, because only the broker knows the delay's jitter."""
+        """Ask the broker about each failed job, because only it knows the delay's jitter."""
         while True:
             await asyncio.sleep(_BACKOFF_POLL_S)
             for job_id in list(self._jobs_that_may_retry):

@@ -30,6 +30,11 @@ class Request(NamedTuple):
     app: str | None
     approved: list[str]
     rejected: list[str]
+    resume: bool
+    from_steps: list[str]
+    workspace: str | None
+    export: str | None
+    shell: bool
 
 
 def apply_parameters(cli: Cli, bundle: Bundle, entry: Resource, request: Request) -> str:

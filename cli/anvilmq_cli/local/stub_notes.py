@@ -42,9 +42,9 @@ def print_before_run(plan: Plan, terminal: Terminal) -> None:
 
 
 def warn_of_unused(plan: Plan, used: Collection[Stub | None], terminal: Terminal) -> None:
-    """Warn about each stub that has replaced no job."""
+    """Warn about each stub that has replaced no job, except `*`, which is a precaution."""
     for stub in plan.stubs:
-        if stub not in used:
+        if stub not in used and stub.pattern != "*":
             wrapping.warn(
                 terminal,
                 f"the stub {stub.pattern!r} was not used, because no such step ran or another "
@@ -53,7 +53,7 @@ def warn_of_unused(plan: Plan, used: Collection[Stub | None], terminal: Terminal
 
 
 def _ambiguity(plan: Plan, stub: Stub) -> str | None:
-    """Return a warning if a stub's exact name selects steps that are defined in different places."""
+    """Return a warning if a stub's exact name selects steps in several resources."""
     if patterns.has_wildcard(stub.pattern):
         return None
     resources = [step.resource for step in plan.stubs.matched_steps(stub, plan.steps)]

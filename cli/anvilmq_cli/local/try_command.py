@@ -46,6 +46,32 @@ async def try_manifests(
         list[str] | None,
         option("--reject STEP", "Reject a step instead of asking. Can be repeated."),
     ] = None,
+    resume: Annotated[
+        bool,
+        option(
+            "--resume",
+            "Continue the last failed run with this directory, resource and parameters. "
+            "Edited pods, requests and images apply.",
+        ),
+    ] = False,
+    from_step: Annotated[
+        list[str] | None,
+        option(
+            "--from STEP",
+            "With --resume, also repeat this step and those after it. Can be repeated.",
+        ),
+    ] = None,
+    workspace: Annotated[
+        str | None, option("--workspace DIR", "Copy this directory into the run's workspace.")
+    ] = None,
+    export: Annotated[
+        str | None,
+        option("--export DIR", "Copy the run's workspace to this directory, after any outcome."),
+    ] = None,
+    shell: Annotated[
+        bool,
+        option("--shell", "After a failure, open a shell in a copy of the step's container."),
+    ] = False,
     **flags: Unpack[LocalFlags],
 ) -> int:
     """Run a pipeline or a schedule once on this machine.
@@ -56,9 +82,12 @@ async def try_manifests(
 
     \b
     anvilmq try import.yaml -p day=2030-01-31
+    anvilmq try import.yaml -p day=2030-01-31 --resume --shell
     helm template shop | anvilmq try - --name import --stub 'notify=null'
     """
     require_posix("`anvilmq try`")
+    if from_step and not resume:
+        raise exits.UsageError("--from", "continues a failed run; add --resume")
     broker_packages = ("structlog", "croniter")
     if not all(importlib.util.find_spec(package) for package in broker_packages):
         from anvilmq_common.install import install_command
@@ -69,7 +98,21 @@ async def try_manifests(
     from anvilmq_cli.local import plan, starting, trying
 
     at_ms = times.timestamp_ms("--at", at) if at else None
-    request = starting.Request(paths, name, param, params, at_ms, app, approve or [], reject or [])
+    request = starting.Request(
+        paths=paths,
+        name=name,
+        param=param,
+        params=params,
+        at_ms=at_ms,
+        app=app,
+        approved=approve or [],
+        rejected=reject or [],
+        resume=resume,
+        from_steps=from_step or [],
+        workspace=workspace,
+        export=export,
+        shell=shell,
+    )
     # Only the result goes to stdout, whatever the app's handlers print.
     with plan.as_usage_error(), contextlib.redirect_stdout(cli.terminal.stderr):
         return await trying.run(cli, request, flags)

@@ -26,7 +26,7 @@ _APP_CONCURRENCY: Final = 8
 
 
 def load_app(cli: Cli, target: str | None) -> Anvil | None:
-    """Import the app that --app names, if any, after hiding the environment's broker address from it."""
+    """Import the app that --app names, if any, and hide the broker's address from it."""
     if target is None:
         return None
     settings.forget_broker()

@@ -18,7 +18,7 @@ from anvilmq.outcomes import AwaitChildren, Release
 
 
 class HandlerReporter(Middleware):
-    """Tells a listener when a handler of `app` starts, logs and fails. Create it on the app's loop."""
+    """Tells a listener when a handler starts, logs and fails. Create it on the app's loop."""
 
     def __init__(self, app: Anvil, bundle: Bundle, listener: Listener) -> None:
         self._app = app

@@ -53,7 +53,7 @@ class Listener:
         """Called when an attempt is interrupted. `job.cause` gives the reason."""
 
     def cannot_run(self, error: Exception) -> None:
-        """Called for a mistake in the setup, such as a missing stub or a stub's failed assertion."""
+        """Called for a mistake in the setup, such as a missing stub or a failed assertion."""
 
 
 def report_fatal(listener: Listener, error: Exception) -> HandlerFailed:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
 from typing import Final
 
 from anvilmq._producer.client import Client
@@ -18,10 +19,14 @@ from anvilmq.worker import Worker
 _CALL_TIMEOUT_S: Final = 30 * 86_400
 
 
+class UnusableDatabase(Exception):
+    """A saved database is damaged, or comes from a newer release."""
+
+
 class _PatientLoopback(Loopback):
     """Lets no call time out.
 
-    Within one process, a call is late only because the whole process was paused, as at a breakpoint.
+    Within one process, a call is late only because the process was paused, as at a breakpoint.
     """
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
@@ -29,9 +34,14 @@ class _PatientLoopback(Loopback):
 
 
 class Broker:
-    """A broker that has no port and no files, so that nothing is left of it after a crash."""
+    """A broker that has no port, and writes its data only on request.
 
-    def __init__(self, transport: Loopback) -> None:
+    Attributes:
+        save: Writes the data to a file that is empty or missing. Raises OSError.
+    """
+
+    def __init__(self, transport: Loopback, save: Callable[[Path], None]) -> None:
+        self.save = save
         self.admin = Admin(transport)
         # The address is a placeholder, because every call goes through the in-memory transport.
         self.client = Client(
@@ -57,14 +67,22 @@ class AppWorker(Worker):
 
 
 @contextlib.asynccontextmanager
-async def broker() -> AsyncIterator[Broker]:
-    """Run a broker during the block."""
+async def broker(database: Path | None = None) -> AsyncIterator[Broker]:
+    """Run a broker during the block. It changes and continues from `database`, if that is set.
+
+    Raises UnusableDatabase.
+    """
     from anvilmq_broker.app import inproc
 
-    server = inproc.in_real_time()
-    await server.start()
     try:
-        started = Broker(_PatientLoopback(server))
+        server = inproc.SavableInproc(database)
+        await server.start()
+    except (inproc.StartupError, inproc.StoreError) as error:
+        if database is None:
+            raise
+        raise UnusableDatabase(str(error)) from None
+    try:
+        started = Broker(_PatientLoopback(server), server.save)
         yield started
         await started.client.close()
     finally:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 ANY_INDEX: Final = "<index>"
-"""Stands for the index of an item in a path, because a loop's items are not known before it runs."""
+"""Stands for the index of an item in a path, which is not known before its loop runs."""
 
 _TOKEN: Final = re.compile(r"\[!?+\]?+[^\]]*\]|.", re.DOTALL)
 """Matches a set of characters as `fnmatch` reads it, such as [!a-z], or else one character."""

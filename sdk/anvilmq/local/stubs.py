@@ -110,7 +110,7 @@ class Stubs:
     """Chooses the stub for a step.
 
     Args:
-        runs_any_template: Whether every template can be run alone, as in a test or in `anvilmq dev`.
+        runs_any_template: Whether every template can run alone, as in a test or `anvilmq dev`.
             A stub for a step of a template then applies wherever that template is nested.
     """
 

@@ -52,14 +52,14 @@ class Laptop(contextlib.AbstractContextManager):
             command.process.send_signal(signal.SIGTERM)
             command.wait()
 
-    def start(self, *arguments):
+    def start(self, *arguments, stdin=subprocess.DEVNULL):
         stdout, stderr = (self.directory / f"{len(self._commands)}.{name}" for name in ("out", "err"))
         with stdout.open("w") as out, stderr.open("w") as err:
             process = subprocess.Popen(
                 [Path(sys.executable).with_name("anvilmq"), *arguments],
                 cwd=self.directory,
                 env=self._environment,
-                stdin=subprocess.DEVNULL,
+                stdin=stdin,
                 stdout=out,
                 stderr=err,
             )

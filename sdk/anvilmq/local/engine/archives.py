@@ -92,7 +92,7 @@ class Files:
 
     def _find_in_parent(self, path: PurePosixPath) -> int | None:
         """Download a path's parent directory, and return the path's file type in it, or None if it is absent."""
-        with self._download(str(path.parent)) as reader:
+        with self.download(str(path.parent)) as reader:
             for member in reader:
                 # Each member's name starts with that of the parent directory.
                 if PurePosixPath(member.name).parts[1:] != (path.name,):
@@ -123,7 +123,7 @@ class Files:
     def _read_end(self, path: str, size: int) -> bytes:
         """Stream a file from the container, and keep only its last `size` bytes. This blocks."""
         end = b""
-        with self._download(path) as reader:
+        with self.download(path) as reader:
             for member in reader:
                 file = reader.extractfile(member)
                 if file is None:
@@ -134,7 +134,7 @@ class Files:
                     chunk = file.read(_READ_BYTES)
         return end
 
-    def _download(self, path: str) -> tarfile.TarFile:
+    def download(self, path: str) -> tarfile.TarFile:
         """Open a file or a directory of the container as a tar stream, which can be read only once and in order."""
         chunks, _ = self._engine.api.get_archive(self._id, path)
         return tarfile.open(fileobj=io.BufferedReader(_ChunkReader(chunks)), mode="r|")

@@ -24,6 +24,7 @@ from anvilmq.local.engine.containers import Container
 from anvilmq.local.engine.images import Image, Images
 from anvilmq.local.engine.ownership import Owner
 from anvilmq.local.engine.volumes import PodVolumes
+from anvilmq.local.engine.workspace_files import WorkspaceFiles
 from anvilmq.local.engine.workspaces import Volume, Workspaces
 from anvilmq.local.pod_output import PodOutput
 from anvilmq.local.runner import Workspace
@@ -56,11 +57,22 @@ class Options(NamedTuple):
     ignored_fields: Collection[str] = ()
 
 
+class ContainerSetup(NamedTuple):
+    """Everything that a container of a pod was created from."""
+
+    pod: Fields
+    container: Fields
+    image: Image
+    variables: Mapping[str, str]
+    volumes: PodVolumes
+
+
 class Node:
     """The state that the pods of one command share.
 
     Attributes:
         starting: Held while a container is created and started.
+        keeps_failed_pods: Whether the volumes of each job's last failed pod stay, for a shell.
     """
 
     def __init__(
@@ -78,6 +90,9 @@ class Node:
         self.options = options
         self.images = images
         self.workspaces = workspaces
+        self.workspace_files = WorkspaceFiles(engine, owner)
+        self.keeps_failed_pods = False
+        self._failed_pods: dict[str, _Pod] = {}
         self.starting = asyncio.Lock()
         self.running: set[Container] = set()
         self._pod_tasks: set[asyncio.Task[Any]] = set()
@@ -95,10 +110,14 @@ class Node:
         task = asyncio.current_task()
         assert task is not None
         self._pod_tasks.add(task)  # This lets `stop` cancel it.
+        if output.job_id in self._failed_pods:
+            self._start_removal(self._failed_pods.pop(output.job_id).remove())
+        has_succeeded = False
         try:
             try:
                 async with asyncio.timeout(timeout_s), _active_deadline(output.pod):
                     await pod.run(workspace)
+                has_succeeded = not output.has_failed
             finally:
                 await pod.stop()
         except TimeoutError:
@@ -109,7 +128,21 @@ class Node:
             ) from None
         finally:
             self._pod_tasks.discard(task)
-            self._start_removal(pod.remove())
+            if self.keeps_failed_pods and not has_succeeded:
+                self._failed_pods[output.job_id] = pod
+            else:
+                self._start_removal(pod.remove())
+
+    def failed_container(self, job_id: str) -> ContainerSetup | None:
+        """Return the last container that a job's failed pod started, if that pod has been kept."""
+        pod = self._failed_pods.get(job_id)
+        return None if pod is None else pod.last_setup
+
+    async def remove_failed_pods(self) -> None:
+        """Remove the pods that `keeps_failed_pods` has kept."""
+        while self._failed_pods:
+            _, pod = self._failed_pods.popitem()
+            await pod.remove()
 
     def _start_removal(self, removal: Coroutine[Any, Any, None]) -> None:
         """Start a pod's removal as a task that `stop` waits for."""
@@ -211,6 +244,7 @@ class _Pod:
         self._running: list[Container] = []
         self._sidecar_exits: dict[asyncio.Task[Fields], str] = {}
         self._first_sidecar: Container | None = None
+        self.last_setup: ContainerSetup | None = None
 
     async def run(self, workspace: Workspace | None) -> None:
         """Start the containers in order, and stop at the first that fails.
@@ -277,6 +311,9 @@ class _Pod:
         files = Files(self._engine, container_id)
         pod_volumes = PodVolumes(self._pod, files, own_volume, self._output.notes)
         await pod_volumes.prepare(node.bundle, workspace_volume, node.options.volumes)
+        if workspace and workspace_volume and workspace.scope_id == workspace.flow_id:
+            fs_group = self._pod["spec"].get("securityContext", {}).get("fsGroup")
+            await node.workspace_files.prepare(workspace_volume.name, image, files, fs_group)
         return pod_volumes
 
     def _record_workspace(self, workspace: Workspace, volume: Volume) -> None:
@@ -312,6 +349,7 @@ class _Pod:
         """
         node = self._node
         variables = kubelet.variables(self._pod, container, node.bundle)
+        self.last_setup = ContainerSetup(self._pod, container, image, variables, pod_volumes)
         sub_path_volumes = pod_volumes.sub_path_sources(container)
         is_sidecar = container.get("restartPolicy") == "Always"
         labels = {ownership.SIDECAR_LABEL: "true"} if is_sidecar else {}

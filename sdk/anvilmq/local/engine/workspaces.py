@@ -22,7 +22,7 @@ from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_SIGNAL, GetFlowRequest
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, JobFilter, ListJobsRequest
 
-_STORE: Final = "anvilmq.io/local-store"
+STORE_LABEL: Final = "anvilmq.io/local-store"
 _KEEP_FAILED: Final = "anvilmq.io/keep-failed-seconds"
 
 
@@ -56,7 +56,7 @@ class Workspaces:
         self._engine = engine
         self._admin = admin
         self._store_id = store_id or owner.id
-        self._labels = {_STORE: self._store_id}
+        self._labels = {STORE_LABEL: self._store_id}
         if not store_id:
             # The owner's labels cause the volumes to be removed when the command ends.
             self._labels |= owner.labels
@@ -154,7 +154,7 @@ class Workspaces:
     async def remove_expired(self, now_ms: int) -> list[str]:
         """Remove the workspace volumes that have expired, and return the names of those that their runs still need."""
         listing = await self._engine.call(
-            self._engine.api.volumes, filters={"label": f"{_STORE}={self._store_id}"}
+            self._engine.api.volumes, filters={"label": f"{STORE_LABEL}={self._store_id}"}
         )
         remaining = []
         for details in listing["Volumes"] or ():

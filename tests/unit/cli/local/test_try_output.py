@@ -1,4 +1,4 @@
-"""What `anvilmq try` prints while it runs, and how it copes with a pause or an unexpected error."""
+"""The output of `anvilmq try`, and its handling of pauses and unexpected errors."""
 
 import re
 import threading
@@ -28,7 +28,7 @@ def test_failure_shows_each_start_and_its_error_once(run):
         "sales  failed"
     )
     assert err.count("failed because of --fail") == 1
-    assert err.endswith("error: sales failed in total\n")
+    assert err.endswith("error: sales failed in total\nto continue from here, run the command with --resume\n")
     assert not re.search("HandlerFailed|child_failed", err)
     assert max(map(len, err.splitlines())) <= 80
 

@@ -55,6 +55,10 @@ def test_stub_that_replaces_no_job_gets_a_warning(run, server):
     assert "warning: the stub 'load.7' was not used" in err
 
 
+def test_unused_stub_for_all_steps_gets_no_warning(run, server):
+    assert run([template(server.step("load"))], "--stub", "*=null", "--stub", "load=3", "--quiet")[2] == ""
+
+
 def test_name_of_a_step_leaves_a_nested_step_of_the_same_name_real(run, server):
     inner = template(server.step("charge", "inner"), name="invoice")
     outer = template(server.step("charge", "outer"), {"name": "customer", "template": {"name": "invoice"}})
