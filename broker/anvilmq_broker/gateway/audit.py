@@ -218,8 +218,10 @@ def _describe(message: Message | None) -> dict[str, Any]:
             )
         elif isinstance(value, int | float):
             described[field.name] = value
+        elif field.name in _IDENTIFIERS:
+            # Formatting the whole of a very long list would be slow.
+            start = value if isinstance(value, Mapping) else value[:_MAX_TEXT]
+            described[field.name] = str(start)[:_MAX_TEXT]
         else:
-            described[field.name] = (
-                str(value)[:_MAX_TEXT] if field.name in _IDENTIFIERS else _OMITTED
-            )
+            described[field.name] = _OMITTED
     return described

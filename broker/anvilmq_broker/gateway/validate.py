@@ -39,6 +39,11 @@ _INT64_TYPES: Final = frozenset(
         FieldDescriptor.TYPE_SFIXED64,
     }
 )
+_MAX_STEPS: Final = {
+    "anvilmq.v1.RetryFlowRequest.done_steps": limits.MAX_DONE_STEPS,
+    "anvilmq.v1.RetryFlowRequest.done_results_json": limits.MAX_DONE_STEPS,
+}
+"""The limits that `message` checks before it reads the entries of a field."""
 
 
 @lru_cache(maxsize=4_096)
@@ -217,10 +222,13 @@ def message(request: Message, path: str = "") -> None:
 
 
 def _repeated(field: FieldDescriptor, values: Any, path: str) -> None:
+    limit = _MAX_STEPS.get(field.full_name)
+    if limit is not None and len(values) > limit:
+        raise invalid(field.name, f"must have at most {limit} steps, got {len(values)}")
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         _entry_text("".join(values), "".join(values.values()), path)
         return
-    # One search is much faster than a check of each string, and a list may be far over its limit.
+    # One search is much faster than a check of each string, which matters for a very long list.
     if field.type == FieldDescriptor.TYPE_STRING and "\0" not in "".join(values):
         return
     for index, value in enumerate(values):

@@ -157,9 +157,6 @@ def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
                 "done_steps", "cannot be combined with done_step; list every step in done_steps"
             )
         return (validate.text(request.done_step, "done_step", limits.MAX_REASON_BYTES),)
-    count = len(request.done_steps)
-    if count > limits.MAX_DONE_STEPS:
-        raise invalid("done_steps", f"must have at most {limits.MAX_DONE_STEPS} steps, got {count}")
     for index, name in enumerate(request.done_steps):
         field = f"done_steps[{index}]"
         if not name:
