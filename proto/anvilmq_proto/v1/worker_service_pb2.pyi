@@ -39,23 +39,27 @@ SETTLE_OUTCOME_AWAIT_CHILDREN: SettleOutcome
 SETTLE_OUTCOME_SUSPEND: SettleOutcome
 
 class WorkRequest(_message.Message):
-    __slots__ = ("open", "settle", "credits", "renew", "progress", "logs", "drain", "ping", "save", "reports")
+    __slots__ = ("open", "settle", "credits", "renew", "progress", "logs", "drain", "ping", "save", "reports", "without_restart_grace")
     class Open(_message.Message):
-        __slots__ = ("worker", "pools", "resume", "max_frame_bytes")
+        __slots__ = ("worker", "pools", "resume", "max_frame_bytes", "supports_restart_grace")
         WORKER_FIELD_NUMBER: _ClassVar[int]
         POOLS_FIELD_NUMBER: _ClassVar[int]
         RESUME_FIELD_NUMBER: _ClassVar[int]
         MAX_FRAME_BYTES_FIELD_NUMBER: _ClassVar[int]
+        SUPPORTS_RESTART_GRACE_FIELD_NUMBER: _ClassVar[int]
         worker: WorkerIdentity
         pools: _containers.RepeatedCompositeFieldContainer[Pool]
         resume: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
         max_frame_bytes: int
-        def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., resume: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., max_frame_bytes: _Optional[int] = ...) -> None: ...
+        supports_restart_grace: bool
+        def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., resume: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., max_frame_bytes: _Optional[int] = ..., supports_restart_grace: bool = ...) -> None: ...
     class Drain(_message.Message):
-        __slots__ = ("pools",)
+        __slots__ = ("pools", "stops_within_ms")
         POOLS_FIELD_NUMBER: _ClassVar[int]
+        STOPS_WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
         pools: _containers.RepeatedScalarFieldContainer[int]
-        def __init__(self, pools: _Optional[_Iterable[int]] = ...) -> None: ...
+        stops_within_ms: int
+        def __init__(self, pools: _Optional[_Iterable[int]] = ..., stops_within_ms: _Optional[int] = ...) -> None: ...
     class Ping(_message.Message):
         __slots__ = ("at_ms",)
         AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -80,6 +84,7 @@ class WorkRequest(_message.Message):
     PING_FIELD_NUMBER: _ClassVar[int]
     SAVE_FIELD_NUMBER: _ClassVar[int]
     REPORTS_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_RESTART_GRACE_FIELD_NUMBER: _ClassVar[int]
     open: WorkRequest.Open
     settle: SettleJobsRequest
     credits: _containers.RepeatedCompositeFieldContainer[Credit]
@@ -90,7 +95,8 @@ class WorkRequest(_message.Message):
     ping: WorkRequest.Ping
     save: SaveStepsRequest
     reports: _containers.RepeatedCompositeFieldContainer[WorkRequest.Report]
-    def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., settle: _Optional[_Union[SettleJobsRequest, _Mapping]] = ..., credits: _Optional[_Iterable[_Union[Credit, _Mapping]]] = ..., renew: _Optional[_Union[RenewLeasesRequest, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[ReportProgressRequest, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[AppendJobLogsRequest, _Mapping]]] = ..., drain: _Optional[_Union[WorkRequest.Drain, _Mapping]] = ..., ping: _Optional[_Union[WorkRequest.Ping, _Mapping]] = ..., save: _Optional[_Union[SaveStepsRequest, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[WorkRequest.Report, _Mapping]]] = ...) -> None: ...
+    without_restart_grace: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, open: _Optional[_Union[WorkRequest.Open, _Mapping]] = ..., settle: _Optional[_Union[SettleJobsRequest, _Mapping]] = ..., credits: _Optional[_Iterable[_Union[Credit, _Mapping]]] = ..., renew: _Optional[_Union[RenewLeasesRequest, _Mapping]] = ..., progress: _Optional[_Iterable[_Union[ReportProgressRequest, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[AppendJobLogsRequest, _Mapping]]] = ..., drain: _Optional[_Union[WorkRequest.Drain, _Mapping]] = ..., ping: _Optional[_Union[WorkRequest.Ping, _Mapping]] = ..., save: _Optional[_Union[SaveStepsRequest, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[WorkRequest.Report, _Mapping]]] = ..., without_restart_grace: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
     __slots__ = ("opened", "settled", "deliveries", "renewed", "interrupts", "drained", "go_away", "pong", "failures", "stalls", "saved", "reported")
@@ -113,14 +119,16 @@ class WorkResponse(_message.Message):
         pools: _containers.RepeatedScalarFieldContainer[int]
         def __init__(self, pools: _Optional[_Iterable[int]] = ...) -> None: ...
     class GoAway(_message.Message):
-        __slots__ = ("within_ms", "reason", "drain")
+        __slots__ = ("within_ms", "reason", "drain", "restart_grace_ms")
         WITHIN_MS_FIELD_NUMBER: _ClassVar[int]
         REASON_FIELD_NUMBER: _ClassVar[int]
         DRAIN_FIELD_NUMBER: _ClassVar[int]
+        RESTART_GRACE_MS_FIELD_NUMBER: _ClassVar[int]
         within_ms: int
         reason: str
         drain: bool
-        def __init__(self, within_ms: _Optional[int] = ..., reason: _Optional[str] = ..., drain: bool = ...) -> None: ...
+        restart_grace_ms: int
+        def __init__(self, within_ms: _Optional[int] = ..., reason: _Optional[str] = ..., drain: bool = ..., restart_grace_ms: _Optional[int] = ...) -> None: ...
     class Pong(_message.Message):
         __slots__ = ("at_ms",)
         AT_MS_FIELD_NUMBER: _ClassVar[int]
