@@ -152,6 +152,8 @@ class _Command:
         job = ending.job
         is_interrupted = self._interrupts.first.is_set() and ending.error is None
         has_completed = job is not None and job.state == types_pb2.JOB_STATE_COMPLETED
+        if node is not None:
+            await node.stop()  # The last lines of its pods belong above the table.
         keeping.record_jobs(self._record, self._plan, self._printer, self._kept_jobs)
         root = None
         if job is not None and job.flow_id:
@@ -159,7 +161,6 @@ class _Command:
             self._print_steps(root)
         is_exported = True
         if node is not None:
-            await node.stop()
             self._debugger.detach(node, self._record)
             is_exported = bool(await self._interrupts.unless_signalled(self._debugger.export(node)))
             if not (has_completed or is_interrupted):
