@@ -117,7 +117,7 @@ class Stubs:
     def __init__(self, *, runs_any_template: bool) -> None:
         self._runs_any_template = runs_any_template
         self._stubs: list[Stub] = []
-        # The templates whose runs have a step that the stub matches without an inner path.
+        # The templates whose runs have a step whose whole path the stub matches.
         self._direct_templates: dict[Stub, set[str]] = {}
 
     def __iter__(self) -> Iterator[Stub]:
@@ -130,10 +130,13 @@ class Stubs:
         cannot be stubbed.
         """
         matched = [step for step in steps if patterns.coverage(stub.pattern, step.names.own)]
-        templates = {step.names.template for step in matched if step.target}
-        if templates:
+        if any(step.target for step in matched):
             self._stubs.append(stub)
-            self._direct_templates[stub] = templates
+            self._direct_templates[stub] = {
+                step.names.template
+                for step in matched
+                if step.target and patterns.coverage(stub.pattern, step.names.paths)
+            }
         elif not matched:
             choices = list_paths(step for step in steps if step.target)
             raise ValueError(f"no step matches {stub.pattern!r}; {choices}")

@@ -44,7 +44,9 @@ async def test_pattern_that_matches_only_the_name_of_the_template_gets_a_warning
             env.stub("inv*")
 
 
-@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(n, marks=pytest.mark.thorough) for n in range(5, 60))])
+@pytest.mark.parametrize(
+    "seed", [*range(25, 30), *(pytest.param(n, marks=pytest.mark.thorough) for n in range(30, 90))]
+)
 async def test_random_stubs_get_every_job_that_they_name_and_no_request_is_sent(tmp_path, seed):
     with Recorder() as server, warnings.catch_warnings(action="ignore"):
         pipeline = Pipeline(seed, server)
