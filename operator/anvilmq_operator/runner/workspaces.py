@@ -129,7 +129,7 @@ class StepWorkspace:
             render.CLAIM_UID: claim["metadata"]["uid"],
         }
         for request in records:
-            await self._call(ReportProgressResponse, request)
+            await self._record_in_ancestor(request)
         await self._record_in_step(claim["metadata"]["uid"], nodes[-1].root.job.job_id)
 
     async def start_problem(self, job: Live, since: float) -> str:
@@ -179,6 +179,16 @@ class StepWorkspace:
             )
         except model.Malformed as error:
             raise HandlerFailed(str(error), permanent=True) from None
+
+    async def _record_in_ancestor(self, request: ReportProgressRequest) -> None:
+        try:
+            await self._call(ReportProgressResponse, request)
+        except errors.PermissionDenied as error:
+            if request.job_id != self._flow_id:
+                raise
+            # The root's queue may be one that the token can only read. Without the root's record,
+            # the broker cannot refuse a late retry, but its step still fails before a pod starts.
+            _log.warning("workspace_not_recorded", flow_id=self._flow_id, error=str(error))
 
     async def _record_in_step(self, uid: str, step_id: str) -> None:
         """Save the claim's UID as the step's progress, so that later steps can detect a replaced claim."""

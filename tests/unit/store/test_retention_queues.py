@@ -11,6 +11,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.maintenance.pruning import MAX_KEYS_PER_PASS
 from tests.support.bundles import complete, new_job, policy, slots
 from tests.support.clock import FakeClock
+from tests.support.graphs import add_graph, run_deferred_work, step
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver, file_store
@@ -114,3 +115,26 @@ def test_pruning_is_due_again_after_a_rollback(tmp_path: Path) -> None:
     assert store.store.prune_at_ms() == 0
     assert store.prune().jobs == 1
     store.store.stop()
+
+
+def steps_beside_kept_items(data_dir: Path, items: int) -> list[tuple[str, int]]:
+    """Return the statements and step counts of a pass that removes one job from a queue with kept items."""
+    store = opened(data_dir)
+    add_graph(store, step("load", for_each=list(range(items))), step("approve", "load", signal=0))
+    run_deferred_work(store)
+    store.settle(*map(complete, store.claim(items)))
+    run_deferred_work(store)
+    store.clock.advance(2 * DAY)
+    assert store.prune_all() == 0
+    add_and_complete(store, new_job())
+    store.clock.advance(2 * DAY)
+    sql = store.store.database
+    recorder = sql.connection = StepRecorder(sql.connection)
+    assert store.prune().jobs == 1
+    store.store.stop()
+    return recorder.recorded
+
+
+@rule("1.12")
+def test_pass_costs_the_same_however_many_jobs_are_kept_for_graphs(tmp_path: Path) -> None:
+    assert steps_beside_kept_items(tmp_path / "many", 900) == steps_beside_kept_items(tmp_path / "few", 10)

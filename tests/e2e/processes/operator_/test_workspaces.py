@@ -10,8 +10,10 @@ from anvilmq.manifests import pod_references
 from anvilmq.pods import attempt
 from anvilmq_common.workspaces import parse_use
 from anvilmq_operator.runner.cleanup import Cleaner
+from anvilmq_operator.runner.workspaces import StepWorkspace
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import job_service_pb2 as jobs
+from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig
 from tests.e2e.processes.operator_.pipeline_rig import CLAIM, SMALL, claim_name, pod_spec, step
 from tests.e2e.processes.operator_.runner_rig import SOON, TEMPLATE, WAIT
@@ -152,6 +154,24 @@ async def test_run_records_its_workspace_before_the_first_pod_and_a_late_retry_i
         await pipelines.fail_next(run)
         with pytest.raises(errors.JobStateConflict, match=r"kept for only 0 seconds.*use --from download"):
             await pipelines.retry(run)
+
+
+async def test_step_runs_although_the_token_may_not_write_to_the_root(pipelines, rig, monkeypatch):
+    call = StepWorkspace._call
+    denied = []
+
+    async def deny_root(self, response_type, request):
+        if isinstance(request, ReportProgressRequest) and request.job_id == self._flow_id:
+            denied.append(request.job_id)
+            raise errors.PermissionDenied("token is not authorized for the queue")
+        return await call(self, response_type, request)
+
+    monkeypatch.setattr(StepWorkspace, "_call", deny_root)
+    async with pipelines.runner():
+        run = await pipelines.start(await pipelines.define(step("download"), workspace=SMALL))
+        await pipelines.complete_next()
+        await run.result(timeout=WAIT)
+    assert denied == [run.id]
 
 
 async def test_pending_pod_fails_with_its_claim_and_a_retry_without_earlier_files_gets_a_new_one(pipelines, rig):
