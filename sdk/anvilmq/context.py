@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final, TypeVar, cast, overload
 
 import msgspec
@@ -418,7 +419,7 @@ class Job(DurableCalls):
         async def send() -> None:
             await client.call(UpdateJobResponse, request, timeout_s=CALL_S)
 
-        return client.io.run(send)
+        return client.io.run(lambda: self._attempt.outlast_restart(send))
 
     def _children(self, value_type: Any) -> Reply[dict[str, Child[Any]]]:
         app, job_id = self._attempt.definition.app, self.id
@@ -429,7 +430,7 @@ class Job(DurableCalls):
                 await flow_calls.get_children(client, job_id), value_type, app.codec
             )
 
-        return client.io.run(fetch)
+        return client.io.run(lambda: self._attempt.outlast_restart(fetch))
 
     def _add_children(self, children: Mapping[str, Spec[Any]]) -> Routine[dict[str, str]]:
         require_children(children)
@@ -439,7 +440,8 @@ class Job(DurableCalls):
         client, lease = app.client, types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
         with enqueuing(app.middleware, "add_children", list(children.values())) as (call, specs):
             request = flow_calls.merge_under(lease, dict(zip(children, specs, strict=True)))
-            response = yield client.io.run(lambda: flow_calls.merge(client, request))
+            merge = partial(flow_calls.merge, client, request)
+            response = yield client.io.run(lambda: self._attempt.outlast_restart(merge))
             call.job_ids = [child.job_id for child in response.children]
         return {child.key: child.job_id for child in response.children}
 

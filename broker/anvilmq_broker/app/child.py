@@ -61,6 +61,7 @@ class Child:
         self._changed = changed
         self._valid_files = valid_files
         self._pings: dict[int, asyncio.Future[control.Pong]] = {}
+        self._restart_graces: asyncio.Future[control.RestartGraces] | None = None
         self._numbers = count(1)
         self._heartbeat: tuple[int, float] | None = None
         self._encoder = msgspec.json.Encoder()
@@ -155,6 +156,19 @@ class Child:
             return time.monotonic() - self._election_at
         return time.monotonic() - self._heartbeat[1] if self._heartbeat is not None else 0.0
 
+    async def prepare_restart(
+        self, period_ms: int, timeout_s: float
+    ) -> control.RestartGraces | None:
+        """Have the engine store the grace periods. Return them, or None if it does not do so in time."""
+        stored = self._restart_graces = asyncio.get_running_loop().create_future()
+        self._send(control.PrepareRestart(period_ms))
+        await asyncio.wait({stored}, timeout=timeout_s)
+        return stored.result() if stored.done() else None
+
+    def announce_restart(self, graces: control.RestartGraces) -> None:
+        """Give a gateway the periods to announce when it stops."""
+        self._send(graces)
+
     def stop(self, grace_ms: int) -> None:
         """Ask the process to shut down gracefully."""
         self._send(control.Stop(max(1, grace_ms)))
@@ -196,6 +210,8 @@ class Child:
                 self._changed()
             case LastBatch():
                 self.last_batch = message
+            case control.RestartGraces() if self._restart_graces is not None:
+                self._restart_graces.set_result(message)
             case control.LinkFailed():
                 self.link_error = message.message
             case control.FilesLoaded():

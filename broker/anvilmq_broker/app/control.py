@@ -17,7 +17,13 @@ from anvilmq_broker.domain.leadership import ElectionStatus, LastBatch
 from anvilmq_broker.domain.messages.demand import Demand
 from anvilmq_broker.ipc.reloaded_files import Contents
 from anvilmq_broker.ipc.remote import Credentials
-from anvilmq_broker.ipc.reporting import DemandSource, Follower, Handler
+from anvilmq_broker.ipc.reporting import (
+    DemandSource,
+    Follower,
+    Handler,
+    RestartAnnouncer,
+    RestartPreparer,
+)
 from anvilmq_broker.metrics import Snapshot
 
 EXIT_STARTUP_ERROR: Final = 78
@@ -58,6 +64,18 @@ class Ping(msgspec.Struct, frozen=True, tag="ping"):
     number: int
     metrics: bool = False
     demand_queue: str = ""
+
+
+class PrepareRestart(msgspec.Struct, frozen=True, tag="prepare_restart"):
+    """Asks the engine to stop delivering and to store a grace period. It responds with `RestartGraces`."""
+
+    period_ms: int
+
+
+class RestartGraces(msgspec.Struct, frozen=True, tag="restart_graces"):
+    """The stored grace periods, by worker ID. The supervisor passes them from the engine to the gateways."""
+
+    periods_ms: dict[str, int]
 
 
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
@@ -103,8 +121,18 @@ class Fatal(msgspec.Struct, frozen=True, tag="fatal"):
     message: str
 
 
-ToChild = Start | Ping | Stop | ElectionStatus
-FromChild = Ready | Pong | LinkFailed | FilesLoaded | Stopping | Fatal | ElectionStatus | LastBatch
+ToChild = Start | Ping | PrepareRestart | RestartGraces | Stop | ElectionStatus
+FromChild = (
+    Ready
+    | Pong
+    | LinkFailed
+    | FilesLoaded
+    | Stopping
+    | Fatal
+    | ElectionStatus
+    | LastBatch
+    | RestartGraces
+)
 
 
 def camel_case(reason: str) -> str:
@@ -184,12 +212,19 @@ class ControlChannel:
                     self._send(Pong(ping.number, demand=self._handler.demand(ping.demand_queue)))
                 case Ping() as ping:
                     self._send(Pong(ping.number, self._handler.snapshot() if ping.metrics else []))
+                case PrepareRestart(period_ms) if isinstance(self._handler, RestartPreparer):
+                    self._handler.prepare_restart(period_ms, self._restart_prepared)
+                case RestartGraces(periods_ms) if isinstance(self._handler, RestartAnnouncer):
+                    self._handler.announce_restart(periods_ms)
                 case Stop() as stop:
                     self._handler.stop(stop.grace_ms)
                 case ElectionStatus() as status if isinstance(self._handler, Follower):
                     self._handler.follow(status)
                 case Start():
                     pass
+
+    def _restart_prepared(self, periods_ms: dict[str, int]) -> None:
+        self._send(RestartGraces(periods_ms))
 
     def ready(self, *, serving: bool = True) -> None:
         self._send(Ready(serving))

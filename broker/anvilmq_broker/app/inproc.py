@@ -38,6 +38,7 @@ DEADLINE_EXCEEDED: Final = 4
 PING_EVERY_MS: Final = 10_000
 MANUAL_CLOCK_PING_EVERY_MS: Final = 3_600_000
 """Ping interval with a manual clock. It is long because every ping slows down a test that advances the clock."""
+_GO_AWAY_MS: Final = 1_000
 _READ_AHEAD: Final = 16
 """Maximum number of unread responses per stream."""
 
@@ -79,6 +80,11 @@ class Inproc:
         self._broker = await self._engine.connect()
         self._broker.lost.add_done_callback(lambda _: self._context.disconnected())
         self._context.connected(self._broker)
+
+    async def announce_restart(self, period_ms: int) -> None:
+        """Store a restart grace period and send the workers away, as a supervisor does. Call `stop` next."""
+        self.gateway.restart_graces_ms = await self._engine.prepare_restart(period_ms)
+        await self.gateway.drain(_GO_AWAY_MS)
 
     async def stop(self) -> None:
         """End all open calls and stop the engine. This is safe to call at any time."""

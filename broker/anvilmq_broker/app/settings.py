@@ -39,6 +39,8 @@ from anvilmq_common.settings import (
 )
 
 PREFIX: Final = "ANVILMQ_"
+OPTIONAL_PREFIX: Final = "OPTIONAL_"
+"""Turns a variable into a default that is ignored by a broker without that setting."""
 CLIENT_VARIABLES: Final = frozenset(
     f"{PREFIX}{name}"
     for name in (
@@ -109,6 +111,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     commit_interval: int
     namespace: str
     grace: int
+    restart_grace: int
     max_flow_depth: int
     max_flow_nodes: int
     max_flow_bulk: int
@@ -193,6 +196,14 @@ def _parse_commit_interval(text: str) -> int:
         if interval_ms <= 100:
             return interval_ms
     raise ValueError("whole milliseconds from 0 to 100ms, such as 20ms")
+
+
+def _parse_restart_grace(text: str) -> int:
+    with suppress(ValueError):
+        period_ms: int = DURATION_MS.parse(text)
+        if period_ms <= 3_600_000:
+            return period_ms
+    raise ValueError("a duration from 0 to 1h, such as 5m")
 
 
 def _parse_backup_schedule(text: str) -> str:
@@ -367,6 +378,14 @@ TABLE: Final = (
     _setting("namespace", TEXT, "", "Kubernetes namespace that the broker reports to clients."),
     _setting("grace", DURATION_MS, "25s", "Maximum time for a graceful shutdown after SIGTERM."),
     _setting(
+        "restart_grace",
+        ValueType("DURATION", _parse_restart_grace),
+        "0",
+        "How long workers keep their running jobs after a graceful shutdown, up to 1h. If a worker "
+        "dies in the meantime, its jobs wait this long after the restart. Use 0 to disable it. "
+        "It requires the libsql store.",
+    ),
+    _setting(
         "keepalive",
         ValueType("DURATION", _parse_timeout),
         "10s",
@@ -481,7 +500,7 @@ def read(
         SettingsInvalid: One or more settings are invalid.
         SystemExit: The arguments contain --help or an unknown flag.
     """
-    environ = os.environ if environ is None else environ
+    environ = _with_optional(os.environ if environ is None else environ)
     flags = vars(parser().parse_args(arguments))
     values, problems = resolve(TABLE, flags, environ)
     problems += [_describe_unknown(name) for name in sorted(environ) if _is_unknown(name)]
@@ -553,6 +572,16 @@ def runtime_dirs() -> list[Path]:
     return [*([Path(given)] if given else []), Path("/run/anvilmq")]
 
 
+def _with_optional(environ: Mapping[str, str]) -> dict[str, str]:
+    """Use each OPTIONAL_ANVILMQ_* variable of a known setting, unless the setting's own variable is set."""
+    merged = dict(environ)
+    for setting in TABLE:
+        optional = environ.get(OPTIONAL_PREFIX + setting.variable)
+        if optional and not environ.get(setting.variable):
+            merged[setting.variable] = optional
+    return merged
+
+
 def _is_unknown(name: str) -> bool:
     return (
         name.startswith(PREFIX)
@@ -578,6 +607,10 @@ def _check_combinations(settings: Settings) -> list[str]:
         for name in ("backup_location", "backup_schedule", "restore_from")
         if getattr(settings, name) and settings.store != "libsql"
     ]
+    if settings.restart_grace and settings.store != "libsql":
+        problems.append(
+            "ANVILMQ_RESTART_GRACE requires ANVILMQ_STORE=libsql; unset it, and on PostgreSQL run several replicas instead"
+        )
     if settings.restore_hold and not settings.restore_from:
         problems.append(
             "ANVILMQ_RESTORE_HOLD needs ANVILMQ_RESTORE_FROM; pass --hold to the other ways of restoring"

@@ -41,6 +41,8 @@ MAX_CRASHES: Final = 5
 CRASH_WINDOW_S: Final = 60.0
 ENGINE_STOP_S: Final = 5.0
 """The part of the grace period that is reserved for stopping the engine after the gateways have drained."""
+PREPARE_RESTART_S: Final = 2.0
+"""How long the engine has to store the restart grace periods. The broker then stops without them."""
 _BLOCKED_LEADER_TIMEOUTS: Final = 5
 """An engine on PostgreSQL is restarted if it ignores a heartbeat for this many failover timeouts."""
 _STANDBY_TIMEOUT_S: Final = 60.0
@@ -265,13 +267,30 @@ class Supervisor:
         grace_s = self._settings.grace / 1000
         engine_s = min(ENGINE_STOP_S, grace_s / 2)
         gateways = [child for child in self._children.values() if child.name != "engine"]
-        await self._stop_children(gateways, grace_s - engine_s)
+        drained_at = time.monotonic() + grace_s - engine_s
+        await self._prepare_restart(gateways, min(PREPARE_RESTART_S, (grace_s - engine_s) / 2))
+        await self._stop_children(gateways, max(0.0, drained_at - time.monotonic()))
         await self._stop_children(
             [child for child in self._children.values() if child.name == "engine"], engine_s
         )
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _prepare_restart(self, gateways: list[Child], timeout_s: float) -> None:
+        """Have the engine store the workers' grace periods, and only then pass them to the gateways."""
+        engine = self._children.get("engine")
+        if not self._settings.restart_grace or engine is None or not engine.ready:
+            return
+        graces = await engine.prepare_restart(self._settings.restart_grace, timeout_s)
+        if graces is None:
+            self._log.warning(
+                "restart_grace_not_stored",
+                text="the engine did not store it in time, so running jobs keep only their leases",
+            )
+            return
+        for gateway in gateways:
+            gateway.announce_restart(graces)
 
     async def _stop_children(self, children: list[Child], timeout_s: float) -> None:
         for child in children:

@@ -62,6 +62,7 @@ CONSEQUENCES: Final = {
 EXEMPT: Final = {
     "jobs job_bodies": "Each job has a row in both, so either one shows what the other has lost.",
     "counts group_counts engine": "They are recomputed from the jobs.",
+    "restart_graces": "A restore clears it.",
     "meta": "It holds only markers, and a restore sets the ones that it needs.",
 }
 """The other tables, and why they need no rule. A test checks that every table is in one of these four dictionaries."""

@@ -83,6 +83,8 @@ Command = (
     | maintenance.Prune
     | maintenance.Trim
     | maintenance.ResumeBroker
+    | maintenance.StoreRestartGraces
+    | maintenance.EndRestartGraces
     | long_calls.RunDeferred
     | jobs.CancelJob
     | receipts.ReleaseReceipt
@@ -187,6 +189,7 @@ SessionMessage = (
     | workers.CloseSession
     | workers.Undeliver
     | workers.SessionSeen
+    | workers.WaiveRestartGrace
 )
 Notice = (
     workers.Opened

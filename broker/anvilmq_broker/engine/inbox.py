@@ -23,7 +23,7 @@ from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
 from anvilmq_broker.domain.messages.jobs import WaitJob
-from anvilmq_broker.domain.messages.maintenance import Reap
+from anvilmq_broker.domain.messages.maintenance import EndRestartGraces, Reap
 from anvilmq_broker.domain.messages.workers import (
     AddCredit,
     CloseSession,
@@ -32,6 +32,7 @@ from anvilmq_broker.domain.messages.workers import (
     OpenSession,
     SessionSeen,
     Undeliver,
+    WaiveRestartGrace,
 )
 from anvilmq_broker.domain.state import SettleOutcome
 from anvilmq_broker.engine import waits
@@ -90,6 +91,7 @@ class Inbox:
             CloseSession: self._close_session,
             Undeliver: self._undeliver,
             SessionSeen: self._seen,
+            WaiveRestartGrace: self._waive_restart_grace,
             DrainWorker: self._drain_worker,
             Claim: self._claim,
             link.Forget: self._forget,
@@ -241,12 +243,23 @@ class Inbox:
     def _query(self, peer: Peer, call: int, message: Query, iteration: Iteration) -> None:
         self._memory.queries.append((peer, call, message))
 
-    def _renew(self, peer: Peer, call: int, message: Renew, iteration: Iteration) -> None:
+    def _renew(self, peer: Peer, call: int, message: Renew, iteration: Iteration) -> Item | None:
         renew, worker_id = self._memory.sessions.renew, message.worker_id
         interrupts = [
             interrupt for ref in message.leases if (interrupt := renew(ref, worker_id)) is not None
         ]
         iteration.responses.append((peer, call, Renewed(interrupts)))
+        # Only a renewal in a session shows that the worker has stopped relying on a restart grace
+        # period. A unary call has no worker ID, and may come from a helper thread or process.
+        if not worker_id or self._memory.sessions.is_restarting:
+            return None
+        tokens = self._memory.leases.end_restart_graces(message.leases, self._clock.monotonic_ms())
+        return Item(None, 0, EndRestartGraces(tokens)) if tokens else None
+
+    def _waive_restart_grace(
+        self, peer: Peer, call: int, message: WaiveRestartGrace, iteration: Iteration
+    ) -> None:
+        self._memory.sessions.waive_restart_grace(peer, message)
 
     def _open_session(
         self, peer: Peer, call: int, message: OpenSession, iteration: Iteration

@@ -132,6 +132,14 @@ class InprocEngine:
         self._end()
         self._store.stop()
 
+    async def prepare_restart(self, period_ms: int) -> dict[str, int]:
+        """Store the restart grace periods, and return them by worker ID. Return none if storing fails."""
+        periods_ms: dict[str, int] = {}
+        self._engine.memory.planned_restart.prepare(period_ms, periods_ms.update)
+        self._wake()
+        await self.settle()
+        return periods_ms
+
     async def advance(self, by_ms: int) -> None:
         """Move a manual clock forward, pausing at each timer to let other tasks on the event loop run."""
         clock = self._clock

@@ -43,6 +43,9 @@ class Lease(msgspec.Struct, eq=False, gc=False):
         max_stalled: The stall limit that the worker declared, if any.
         is_stopping: Whether the attempt has timed out, and only waits for its handler to stop. It
             is not renewed.
+        restart_grace_ms: The grace period that an earlier engine stored for this lease, until the
+            worker renews it in a session (rule 1.24). Nothing shortens the lease while this is set.
+        waives_restart_grace: Whether the worker has asked for no such period.
     """
 
     token: str
@@ -59,12 +62,15 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     overdue_ms: float = math.inf
     max_stalled: int | None = None
     is_stopping: bool = False
+    restart_grace_ms: int = 0
+    waives_restart_grace: bool = False
 
     def adopt(self, options: LeaseOptions) -> None:
         """Apply the worker's options (rule 1.19). The store decides whether the stall limit applies."""
         self.max_stalled = options.max_stalled
         if options.lease_ms is not None and self.lease_ms == policies.DEFAULT.lease_ms:
-            self.expires_ms += options.lease_ms - self.lease_ms
+            if not self.restart_grace_ms:
+                self.expires_ms += options.lease_ms - self.lease_ms
             self.lease_ms = options.lease_ms
 
     @property
@@ -86,6 +92,7 @@ class Leases:
         self._timeouts: Timers[str] = Timers()
         self._suspended_at_ms: float | None = None
         """When the current outage began. Nothing expires or times out while this is set."""
+        self._is_frozen = False
 
     def __len__(self) -> int:
         return len(self._by_token)
@@ -115,6 +122,11 @@ class Leases:
             if lease
             else 0
         )
+
+    def is_in_restart_grace(self, number: int) -> bool:
+        """Return whether a restart grace period extends the job's lease."""
+        lease = self._by_job.get(number)
+        return lease is not None and lease.restart_grace_ms > 0
 
     def start(self, starts: Iterable[protocol.Started], now_ms: float) -> None:
         """Create a lease for each attempt that has just started."""
@@ -156,13 +168,17 @@ class Leases:
         lease.expires_ms = until_ms
         self.set_timeout(lease.token, until_ms)
 
-    def restore(self, held: protocol.HeldLease, now_ms: float, wall_ms: int) -> None:
+    def restore(
+        self, held: protocol.HeldLease, now_ms: float, wall_ms: int, restart_grace_ms: int = 0
+    ) -> None:
         """Restore a lease at startup, with its full duration and its full timeout (rule 1.5).
 
         Args:
             held: The stored lease.
             now_ms: When the previous engine last wrote, on this engine's monotonic clock.
             wall_ms: The same moment as a Unix time.
+            restart_grace_ms: The lease's stored grace period. `resume` adds the length of the
+                outage, so the whole period remains when workers can connect again.
         """
         lease = Lease(
             held.token,
@@ -172,6 +188,7 @@ class Leases:
             held.worker_id,
             held.claim_id,
             held.lease_ms,
+            restart_grace_ms=restart_grace_ms,
         )
         if held.cancel_requested:
             lease.cancel = ""
@@ -195,12 +212,32 @@ class Leases:
             # The attempt has timed out, and renewals must not extend the time that its handler has
             # to stop.
             return lease
-        lease.expires_ms = now_ms + lease.lease_ms
+        if lease.restart_grace_ms:
+            lease.expires_ms = max(lease.expires_ms, now_ms + lease.lease_ms)
+        else:
+            lease.expires_ms = now_ms + lease.lease_ms
         if worker_id and worker_id != lease.worker_id:
             self._forget_worker(lease)
             lease.worker_id = worker_id
             self._by_worker.setdefault(worker_id, {})[lease.token] = lease
         return lease
+
+    def end_restart_graces(self, refs: Iterable[LeaseRef], now_ms: float) -> list[str]:
+        """Give these leases their ordinary duration again. Return the tokens of those that had a period."""
+        tokens = []
+        for ref in refs:
+            lease = self._by_token.get(ref.token)
+            if lease is None or lease.number != ref.number or not lease.restart_grace_ms:
+                continue
+            tokens.append(lease.token)
+            lease.restart_grace_ms = 0
+            if lease.is_stopping:
+                continue
+            # The lease may now expire before its bucket is due.
+            self._buckets.get(lease.bucket, {}).pop(lease.token, None)
+            lease.expires_ms = now_ms + lease.lease_ms
+            self._watch(lease)
+        return tokens
 
     def end(self, token: str) -> Lease | None:
         """Remove and return the lease with this token, if any."""
@@ -251,9 +288,14 @@ class Leases:
         if self._suspended_at_ms is None:
             self._suspended_at_ms = since_ms
 
+    def freeze(self) -> None:
+        """Suspend expiry for the rest of this engine's life, because its workers are about to leave."""
+        self._is_frozen = True
+        self.suspend(self._clock.monotonic_ms())
+
     def resume(self) -> None:
         """End any suspension, and give every lease its full duration (rule 1.5)."""
-        if self._suspended_at_ms is not None:
+        if self._suspended_at_ms is not None and not self._is_frozen:
             now_ms = self._clock.monotonic_ms()
             self.postpone(now_ms - self._suspended_at_ms)
             self._suspended_at_ms = None
@@ -298,7 +340,7 @@ class Leases:
         return [self._by_token[token] for token in self._timeouts.pop_due(now_ms, limit)]
 
     def _add(self, lease: Lease, now_ms: float) -> None:
-        lease.expires_ms = now_ms + lease.lease_ms
+        lease.expires_ms = now_ms + max(lease.lease_ms, lease.restart_grace_ms)
         self._by_token[lease.token] = self._by_job[lease.number] = lease
         by_worker = self._by_worker.get(lease.worker_id)
         if by_worker is None:

@@ -438,6 +438,10 @@ class Engine:
         reap = self.memory.reap(iteration)
         if reap is not None:
             items.append(Item(None, 0, reap))
+        planned_restart = self.memory.planned_restart
+        if planned_restart.command is not None:
+            items.append(Item(None, 0, planned_restart.command))
+            planned_restart.command = None
         due = self.memory.scheduler.due(
             iteration.now_ms, self._storage.accepts_jobs, busy=iteration.size > 0
         )

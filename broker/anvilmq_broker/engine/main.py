@@ -20,6 +20,7 @@ from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.engine.gateway_probes import GatewayProbes
 from anvilmq_broker.engine.inbox import LINGER_MS
 from anvilmq_broker.engine.loop import Engine
+from anvilmq_broker.engine.planned_restart import Announce
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.engine.renderer import Renderer
 from anvilmq_broker.engine.storage import FileTasks, NoFileTasks
@@ -251,6 +252,9 @@ class _Control:
 
     def demand(self, queue: str) -> Demand:
         return self._engine.demand(queue)
+
+    def prepare_restart(self, period_ms: int, announce: Announce) -> None:
+        self._engine.memory.planned_restart.prepare(period_ms, announce)
 
     def stop(self, grace_ms: int) -> None:
         """Stop after the current iteration. The gateways have already drained."""

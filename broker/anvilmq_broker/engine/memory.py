@@ -24,6 +24,7 @@ from anvilmq_broker.engine.gateway_probes import GatewayProbes
 from anvilmq_broker.engine.iteration import Iteration, split_deliveries
 from anvilmq_broker.engine.last_starts import LastStarts
 from anvilmq_broker.engine.leases import Lease, Leases
+from anvilmq_broker.engine.planned_restart import PlannedRestart
 from anvilmq_broker.engine.scheduler import Scheduler
 from anvilmq_broker.engine.sessions import Session, Sessions
 from anvilmq_broker.engine.telemetry import Telemetry
@@ -87,6 +88,7 @@ class Memory:
         self.sessions = Sessions(self.dispatcher, self.leases, clock, store.set_worker_limits)
         self.last_starts = LastStarts(self.dispatcher, self.sessions, self.leases, clock, telemetry)
         store.admit_last_start = self.last_starts.admit
+        self.planned_restart = PlannedRestart(self.sessions, self.leases, telemetry)
         self.claims = WaitingClaims(self.dispatcher)
         self.watches = Watches()
         self.event_polls = EventPolls()
@@ -111,7 +113,8 @@ class Memory:
         stopped_mono = self._clock.monotonic_ms() - (now_ms - stopped_at_ms)
         self.leases.suspend(stopped_mono)
         for held in opening.leases:
-            self.leases.restore(held, stopped_mono, stopped_at_ms)
+            restart_grace_ms = opening.restart_graces_ms.get(held.token, 0)
+            self.leases.restore(held, stopped_mono, stopped_at_ms, restart_grace_ms)
         for parked in opening.parked:
             self._parked.set((parked.number, parked.created_ms), parked.at_ms)
         for expires in opening.expires:
@@ -137,6 +140,8 @@ class Memory:
     def is_due(self) -> bool:
         """Whether there is pending work that no timer will trigger."""
         if self._undelivered or self.sessions.setbacks.is_due() or self.last_starts.is_due():
+            return True
+        if self.planned_restart.command is not None:
             return True
         return any(not peer.saturated for peer, _, _ in self.queries)
 
@@ -411,6 +416,8 @@ class Memory:
                 self._telemetry.input_unread(effect)
             case protocol.Resumed():
                 self._set_restore_hold(0)
+            case protocol.RestartGracesStored():
+                self.planned_restart.stored()
             case protocol.FlowsAdded():
                 self._telemetry.flows_added(effect)
             case protocol.Contained(subject, error):

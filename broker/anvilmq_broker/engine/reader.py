@@ -258,6 +258,7 @@ class Reader:
             msgspec.structs.replace(
                 job,
                 lease_expires_at_ms=self._leases.expires_at_ms(job.number),
+                in_restart_grace=self._leases.is_in_restart_grace(job.number),
                 blocked=blocked.get(job.number),
             )
             if job.state == State.ACTIVE or job.number in blocked

@@ -6,6 +6,7 @@ messages for workers are added to `PendingNotices` to be sent after the commit.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator
 from itertools import count
@@ -29,6 +30,7 @@ from anvilmq_broker.domain.messages.workers import (
     Opened,
     OpenSession,
     SessionEnded,
+    WaiveRestartGrace,
     WorkerPage,
     WorkerRecord,
 )
@@ -60,6 +62,8 @@ class Session:
         "peer",
         "pools",
         "reserved",
+        "stops_at_ms",
+        "supports_restart_grace",
         "unresponsive",
         "worker",
     )
@@ -76,6 +80,9 @@ class Session:
         self.closed = False
         self.unresponsive = False
         self.reserved = False
+        self.supports_restart_grace = False
+        self.stops_at_ms = math.inf
+        """When a worker that is shutting down gives up its jobs, on the monotonic clock."""
 
 
 class _Caller(msgspec.Struct):
@@ -95,6 +102,8 @@ class Sessions:
         self, dispatcher: Dispatcher, leases: Leases, clock: Clock, set_limits: SetLimits
     ) -> None:
         self.setbacks = SetbackNotices()
+        self.is_restarting = False
+        """Whether the broker is about to restart. Sessions then get no credit, and none can open."""
         self._worker_limits = WorkerLimits(dispatcher, set_limits)
         self._dispatcher = dispatcher
         self._leases = leases
@@ -114,6 +123,10 @@ class Sessions:
         The worker lists the jobs that it is still running. This returns a command to release any
         other jobs that were sent to its earlier sessions.
         """
+        if self.is_restarting:
+            # Confirming a session would end the grace period that its worker has just been given.
+            notices.after.append((peer, SessionEnded(message.session, "NOT_READY")))
+            return None
         worker_id = message.worker.worker_id
         earlier = self._by_worker.get(worker_id)
         if earlier is not None:
@@ -122,6 +135,7 @@ class Sessions:
         # Also close any session that has the same number on this connection.
         self.close(peer, message.session)
         session = Session(peer, message.session, message.worker, self._clock.wall_ms())
+        session.supports_restart_grace = message.supports_restart_grace
         for pool in message.pools:
             self._open_pool(session, pool)
         self._by_key[peer.id, message.session] = session
@@ -135,7 +149,19 @@ class Sessions:
         ]
         notices.before.append((peer, Opened(message.session, interrupts)))
         abandoned = self._abandoned_leases(message)
-        return Reap(abandoned=abandoned) if abandoned else None
+        return self._release(abandoned) if abandoned else None
+
+    def _release(self, leases: list[Lease]) -> Reap:
+        """Return the command that ends the attempts which a reconnecting worker no longer runs."""
+        now_ms = self._clock.monotonic_ms()
+        abandoned, timed_out = [], []
+        for lease in leases:
+            # During a restart grace period, it is the worker that enforces the attempt's timeout.
+            if lease.restart_grace_ms and lease.overdue_ms <= now_ms:
+                timed_out.append(lease.ref)
+            else:
+                abandoned.append(lease.ref)
+        return Reap(timed_out=timed_out, abandoned=abandoned)
 
     def _restore_lease_options(self, message: OpenSession) -> None:
         """Apply a reconnecting worker's lease options to the jobs that it is still running.
@@ -152,7 +178,7 @@ class Sessions:
             if lease is not None and lease.queue in options_by_queue:
                 lease.adopt(options_by_queue[lease.queue])
 
-    def _abandoned_leases(self, message: OpenSession) -> list[LeaseRef]:
+    def _abandoned_leases(self, message: OpenSession) -> list[Lease]:
         """Return the leases that a reconnecting worker holds but does not list as running."""
         worker_id = message.worker.worker_id
         running_tokens = {ref.token for ref in message.resume}
@@ -167,15 +193,13 @@ class Sessions:
             leases += [lease for lease in self._leases.held_by(plain_id) if lease.queue in queues]
         # A lease with a claim ID came from a ClaimJobs call, so it belongs to no session.
         return [
-            lease.ref
-            for lease in leases
-            if not lease.claim_id and lease.token not in running_tokens
+            lease for lease in leases if not lease.claim_id and lease.token not in running_tokens
         ]
 
     def add_credit(self, peer: Peer, message: AddCredit) -> None:
         """Allow more jobs to be sent to a session's worker pools. Unknown pools are ignored."""
         session = self._by_key.get((peer.id, message.session))
-        if session is not None:
+        if session is not None and not self.is_restarting:
             self._mark_responsive(session)
             for pool_id, jobs in message.credits:
                 if (pool := session.pools.get(pool_id)) is not None:
@@ -195,7 +219,32 @@ class Sessions:
         for pool_id in ids:
             self._dispatcher.revoke_credit(session.pools[pool_id])
         session.draining = session.draining or not message.pools
+        if message.stops_within_ms is not None:
+            session.stops_at_ms = self._clock.monotonic_ms() + message.stops_within_ms
         notices.after.append((peer, Drained(session.number, ids)))
+
+    def waive_restart_grace(self, peer: Peer, message: WaiveRestartGrace) -> None:
+        """Exclude some of a worker's own leases from the periods of a planned restart."""
+        session = self._by_key.get((peer.id, message.session))
+        if session is None:
+            return
+        for token in message.tokens:
+            lease = self._leases.find(token)
+            if lease is not None and lease.worker_id == session.worker.worker_id:
+                lease.waives_restart_grace = True
+
+    def prepare_restart(self, period_ms: int) -> dict[str, int]:
+        """Stop all deliveries, and return the grace period of each worker that gets one, by worker ID."""
+        self.is_restarting = True
+        now_ms = self._clock.monotonic_ms()
+        periods_ms = {}
+        for worker_id, session in self._by_worker.items():
+            for pool in session.pools.values():
+                self._dispatcher.revoke_credit(pool)
+            capped_ms = min(period_ms, session.stops_at_ms - now_ms)
+            if session.supports_restart_grace and capped_ms > 0:
+                periods_ms[worker_id] = math.ceil(capped_ms)
+        return periods_ms
 
     def close(self, peer: Peer, number: int) -> None:
         """Close a session and discard its credit. Its leases remain so that the worker can resume them."""

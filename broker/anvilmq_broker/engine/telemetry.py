@@ -340,6 +340,10 @@ class Telemetry:
             self._charted.discard(queue)
             self.history.forget(queue)
 
+    def restart_graces_stored(self, leases: int, workers: int) -> None:
+        """Log that the grace periods of a planned restart have been stored."""
+        self._log.info("restart_grace_stored", leases=leases, workers=workers)
+
     def attempt_expired(self, lease: Lease, outcome: int) -> None:
         """Log an attempt that timed out or whose lease expired."""
         event = "attempt_timed_out" if outcome == AttemptOutcome.TIMED_OUT else "attempt_stalled"
@@ -568,6 +572,11 @@ class Telemetry:
             "queue",
             "state",
         )
+        in_grace = Gauge(
+            "anvilmq_jobs_in_restart_grace",
+            "Active jobs whose workers have not renewed their leases since a planned restart of the broker.",
+        )
+        in_grace.set(0)
         for queue, session in sessions.by_queue():
             workers.add((self._queues(queue), "draining" if session.draining else "working"))
         for queue in sessions.polled_queues():
@@ -576,7 +585,9 @@ class Telemetry:
             slots.add((self._queues(queue), "open"), credit)
         for lease in held:
             slots.add((self._queues(lease.queue), "busy"))
-        return [workers, slots]
+            if lease.restart_grace_ms:
+                in_grace.add()
+        return [workers, slots, in_grace]
 
     def _outcome_of(self, queue: str, outcome: int) -> Labels:
         labels = self._outcome_labels.get((queue, outcome))

@@ -135,6 +135,10 @@ class Process:
         if self._stop_ms is not None and not self._stop_ms.done():
             self._stop_ms.set_result(grace_ms)
 
+    def announce_restart(self, periods_ms: dict[str, int]) -> None:
+        """Give these workers their stored grace periods when the gateway stops."""
+        self._gateway.restart_graces_ms = periods_ms
+
     def follow(self, status: ElectionStatus) -> None:
         """Send requests to the given leader from now on."""
         self._connector.follow(status)

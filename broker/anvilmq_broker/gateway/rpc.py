@@ -189,6 +189,8 @@ class Gateway:
         self._authenticator = authenticator
         self._streams: set[_Stream] = set()
         self._streams_closed = asyncio.Event()
+        self.restart_graces_ms: Mapping[str, int] = {}
+        """The grace periods that the engine has stored for a planned restart, by worker ID."""
         self._draining = False
         self._budget = RequestBudget(context.limits)
         self._audit = audit.Audit(context.timers)
@@ -302,7 +304,7 @@ class Gateway:
         self.context.cancel_long_polls()
         for stream in self._streams:
             if isinstance(stream.handler, Session):
-                stream.handler.shut_down(within_ms)
+                stream.handler.shut_down(within_ms, self.restart_graces_ms)
             else:
                 stream.handler.shut_down()
         if self._streams:

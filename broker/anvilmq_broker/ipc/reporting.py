@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
 from anvilmq_broker.domain.leadership import ElectionStatus, LastBatch
@@ -29,6 +30,22 @@ class DemandSource(Protocol):
 
     def demand(self, queue: str) -> Demand:
         """Count the jobs in a queue that need a worker."""
+
+
+@runtime_checkable
+class RestartPreparer(Protocol):
+    """The request that the engine's handler supports before a planned restart (rule 1.24)."""
+
+    def prepare_restart(self, period_ms: int, announce: Callable[[dict[str, int]], None]) -> None:
+        """Store the workers' grace periods, and then call `announce` with them, by worker ID."""
+
+
+@runtime_checkable
+class RestartAnnouncer(Protocol):
+    """The request that a gateway's handler supports before a planned restart."""
+
+    def announce_restart(self, periods_ms: dict[str, int]) -> None:
+        """Give these workers their stored grace periods when the gateway stops."""
 
 
 @runtime_checkable

@@ -33,7 +33,15 @@ from anvilmq_broker.domain.messages.flows import (
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
-from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap, ResumeBroker, Trim
+from anvilmq_broker.domain.messages.maintenance import (
+    EndRestartGraces,
+    FollowClock,
+    Prune,
+    Reap,
+    ResumeBroker,
+    StoreRestartGraces,
+    Trim,
+)
 from anvilmq_broker.domain.messages.owners import ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import ApplyQueue, LimitQueue, ResetQueue, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
@@ -55,7 +63,12 @@ from anvilmq_broker.store.handlers.durable import step_results, suspensions
 from anvilmq_broker.store.handlers.flows import deferred, flows, merges, templates
 from anvilmq_broker.store.handlers.graphs import progress, signal_routing
 from anvilmq_broker.store.handlers.groups import gate
-from anvilmq_broker.store.handlers.maintenance import clock_steps, pruning, restore_hold
+from anvilmq_broker.store.handlers.maintenance import (
+    clock_steps,
+    pruning,
+    restart_graces,
+    restore_hold,
+)
 from anvilmq_broker.store.handlers.managing import (
     approvals,
     cancellations,
@@ -106,6 +119,8 @@ _HANDLERS: dict[type, Handler] = {
     DeleteReceipt: receipts.delete_receipt,
     RunDeferred: _each(deferred.run_next),
     ResumeBroker: _each(restore_hold.resume),
+    StoreRestartGraces: _each(restart_graces.store),
+    EndRestartGraces: _each(restart_graces.end),
     Prune: pruning.prune,
     Trim: _each(pruning.trim),
     RetryJob: _each(retries.retry_job),

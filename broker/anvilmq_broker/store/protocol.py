@@ -246,6 +246,10 @@ class Resumed(msgspec.Struct, frozen=True):
     """The hold that a restore began has ended."""
 
 
+class RestartGracesStored(msgspec.Struct, frozen=True):
+    """The grace periods of a planned restart have been stored."""
+
+
 class FlowsAdded(msgspec.Struct, frozen=True):
     """Counts new flows and merged nodes for metrics."""
 
@@ -309,6 +313,7 @@ Effect = (
     | StepsSaved
     | InputUnread
     | Resumed
+    | RestartGracesStored
     | TemplateRunEnded
     | FlowsAdded
     | Ticks
@@ -483,6 +488,7 @@ class Opening(msgspec.Struct, frozen=True):
         queues: The value of `Batch.next_ready_at` for each queue.
         counts: Number of jobs per (queue, state).
         restore_held_at_ms: When a restore put the broker on hold, or 0.
+        restart_graces_ms: The stored grace periods, by lease token.
     """
 
     now_ms: int
@@ -493,6 +499,7 @@ class Opening(msgspec.Struct, frozen=True):
     counts: dict[tuple[str, int], int]
     ticks: list[Ticks] = []
     restore_held_at_ms: int = 0
+    restart_graces_ms: dict[str, int] = {}
 
 
 class Sizes(msgspec.Struct, frozen=True):

@@ -48,6 +48,7 @@ def recover(
         queues={name: _ready_at(queue, cache.now_ms) for name, queue in cache.queues.items()},
         counts=cache.job_counts(),
         restore_held_at_ms=cache.restore_held_at_ms,
+        restart_graces_ms=dict(db.run("all_restart_graces")),
         ticks=[
             protocol.Ticks(
                 uid, due_ms, protocol.scheduler_status(due_ms, bool(suspended), problem or "")

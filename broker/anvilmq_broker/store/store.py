@@ -83,6 +83,7 @@ class SqlStore:
         definitions.skip_past_ticks(batch)
         # Make the next engine choose a new ID, so that this copy is not mistaken for the original.
         batch.db.run("clear_store_id")
+        batch.db.run("delete_all_restart_graces")
         if hold:
             batch.db.run("set_restore_hold", str(batch.now_ms))
         batch.commit()

@@ -11,7 +11,7 @@ from anvilmq import Anvil
 from anvilmq.context import Job
 from anvilmq.outcomes import Release
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
-from anvilmq.runner import catch_all
+from anvilmq.runner import adoption, catch_all
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.runner import removed_history, workspaces
@@ -88,6 +88,7 @@ class PodRunner:
             If the runner stops first, `_until_handover` releases the job and leaves the pod for the
             next runner.
             """
+            adoption.mark_adoptable(job)
             attempt = PodAttempt(
                 self.cluster, self.watches, self._cleaner, self._failures, self._app, handler, job
             )

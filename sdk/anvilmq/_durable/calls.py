@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from anvilmq import errors
@@ -130,7 +131,9 @@ def _children(run: Run) -> Routine[dict[str, flows.ChildValue]]:
     if requests.children is None:
         with run.replay.running(is_work=False):
             try:
-                yield requests.client.io.run(requests.fetch_children)
+                yield requests.client.io.run(
+                    lambda: run.attempt.outlast_restart(requests.fetch_children)
+                )
             except errors.AnvilError as error:
                 run.replay.abort(error, permanent=False)
     return requests.children or {}
@@ -153,7 +156,8 @@ def _add(run: Run, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
             if not isinstance(spec, Spec):
                 spec._put(request.children.add(key=name), prepared)  # noqa: SLF001
             request.call = True
-            enqueue.job_ids = [(yield requests.client.io.run(lambda: requests.add(request)))]
+            add = partial(requests.add, request)
+            enqueue.job_ids = [(yield requests.client.io.run(lambda: attempt.outlast_restart(add)))]
     except PERMANENT_ERRORS as error:
         raise run.permanent(error) from None
     except errors.AnvilError as error:

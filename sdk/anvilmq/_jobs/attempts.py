@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Collection, Coroutine
-from typing import Any, Final, Protocol
+from collections.abc import Awaitable, Callable, Collection, Coroutine
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
+from anvilmq import errors
 from anvilmq._durable.branches import Branches
 from anvilmq._durable.replay import Replay
 from anvilmq._producer.protocols import RunnableJob
 from anvilmq._transport.iothread import Reply
 from anvilmq_proto.v1 import worker_service_pb2 as wire
+
+T = TypeVar("T")
 
 
 class Cause(enum.StrEnum):
@@ -73,6 +76,7 @@ class Attempt(msgspec.Struct, eq=False):
         replay: Together with `run`, the state of the handler's steps and waits, once it has used
             one.
         branches: The tasks that the handler has created, if any.
+        restart_grace_until: Monotonic time at which the latest restart grace period ends or ended.
     """
 
     delivery: wire.Delivery
@@ -94,12 +98,24 @@ class Attempt(msgspec.Struct, eq=False):
     replay: Replay | None = None
     run: Any = None
     branches: Branches | None = None
+    restart_grace_until: float = 0.0
 
     @property
     def failed_by_interrupt(self) -> bool:
         """Whether the interrupt means that the broker has failed the job permanently."""
         is_last = self.delivery.attempt >= self.delivery.max_attempts
         return self.cause is Cause.CHILD_FAILED or (self.cause is Cause.ATTEMPT_TIMEOUT and is_last)
+
+    async def outlast_restart(self, send: Callable[[], Awaitable[T]]) -> T:
+        """Make an idempotent call, and repeat it if it times out during a planned restart of the broker."""
+        clock = self.definition.app.client.clock
+        while True:
+            began_at = clock.monotonic()
+            try:
+                return await send()
+            except (errors.Unavailable, errors.DeadlineExceeded):
+                if began_at >= self.restart_grace_until or self.cause is not None:
+                    raise
 
     def cancel_task(self) -> None:
         """Cancel a suspended async handler. An attempt that has not started checks for an interrupt when it does."""

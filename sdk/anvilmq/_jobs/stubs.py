@@ -13,6 +13,7 @@ from anvilmq import _codec
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._durable.replay import Replay
 from anvilmq._jobs.attempts import Attempt, Cause
+from anvilmq._transport.clock import SystemClock
 from anvilmq._transport.iothread import Reply
 from anvilmq_proto.v1 import flow_service_pb2 as flow
 from anvilmq_proto.v1 import types_pb2 as types
@@ -107,6 +108,7 @@ class _StubApp:
 
     codec = None
     middleware = ()
+    clock = SystemClock()
 
     def __init__(self, children: Mapping[str, Any]) -> None:
         self._children = children

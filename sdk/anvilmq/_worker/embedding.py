@@ -37,6 +37,12 @@ def keep_lease(job: Job, keeper: LeaseKeeper | None) -> None:
             keeper.keep(leases, lease)
 
 
+def waive_restart_grace(job: Job) -> None:
+    """Ask for no restart grace period, because the job's work continues outside the worker and can be adopted."""
+    attempt = _attempt(job)
+    cast("Session", attempt.reports).waive_restart_grace(attempt)
+
+
 async def replace_payload(job: Job, payload: object) -> None:
     """Replace a JSON payload, on the worker's stream if possible. This waits out an outage for as long as the job runs."""
     attempt, data = _attempt(job), msgspec.json.encode(payload)

@@ -12,6 +12,7 @@ stay below that rate.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -75,6 +76,10 @@ class FrameBuffer:
     def __init__(self) -> None:
         self.frame_bytes = 4 << 20
         self.draining = False
+        self.stops_at: float | None = None
+        """The time at which a worker that is shutting down gives up its jobs, as it is reported."""
+        self.waivers: list[str] = []
+        """The tokens of leases that need no restart grace period, until they have been sent."""
         self.steps = StepSaves()
         self._seq = 0
         self._settlements: deque[PendingSettlement] = deque()
@@ -150,8 +155,13 @@ class FrameBuffer:
                 unsent_credits = ()
             renewing = self._put_renewals(frame)
             self._put_reports(frame, now, free_bytes)
+            if self.waivers:
+                frame.without_restart_grace.extend(self.waivers[:MAX_ITEMS])
+                del self.waivers[:MAX_ITEMS]
             if self._drain:
                 frame.drain.SetInParent()
+                if self.stops_at is not None:
+                    frame.drain.stops_within_ms = math.ceil(max(0.0, self.stops_at - now) * 1000)
                 self._drain = False
             if self._ping_at_ms:
                 frame.ping.at_ms = self._ping_at_ms
@@ -195,6 +205,7 @@ class FrameBuffer:
             self._settlements
             or self.steps.unsent
             or self._renewals
+            or self.waivers
             or self._drain
             or self._ping_at_ms
         ):

@@ -30,6 +30,7 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
         times_out_at: When the attempt timeout expires, or infinity if there is none.
         settling: Whether the job's outcome is being reported. Such a lease is neither renewed nor
             expired locally.
+        waives_restart_grace: Whether a planned restart of the broker leaves the lease as it is.
     """
 
     job_id: str
@@ -40,6 +41,7 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
     renew_at: float
     times_out_at: float
     settling: bool = False
+    waives_restart_grace: bool = False
 
 
 class Due(msgspec.Struct, Generic[Owner], frozen=True):
@@ -142,6 +144,28 @@ class LeaseTable(Generic[Owner]):
         for lease in self._leases.values():
             lease.renew_at = now
         self.next_at = min(self.next_at, now) if self._leases else self.next_at
+
+    def begin_restart_grace(self, until: float, now: float) -> list[Lease[Owner]]:
+        """Keep the valid leases until at least this time, and return them."""
+        kept = [
+            lease
+            for lease in self._leases.values()
+            if (lease.settling or now < lease.expires_at) and not lease.waives_restart_grace
+        ]
+        for lease in kept:
+            lease.expires_at = max(lease.expires_at, until)
+        return kept
+
+    def end_restart_grace(self, open_sent_at: float, now: float) -> None:
+        """Give the leases their ordinary duration again, because a new session has opened."""
+        for lease in self._leases.values():
+            if lease.expires_at == math.inf:
+                continue  # Only the broker ends this lease.
+            # The broker renewed the lease when the session opened. It also honours the period
+            # until the next renewal, which has not been sent yet. That saves a short lease if the
+            # session was slow to open.
+            still_granted_until = min(lease.expires_at, now + lease.lease_s)
+            lease.expires_at = max(open_sent_at + lease.lease_s, still_granted_until)
 
     def _soonest(self, *, connected: bool) -> float:
         soonest = math.inf

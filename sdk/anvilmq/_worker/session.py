@@ -78,6 +78,7 @@ class _StreamState(msgspec.Struct, eq=False):
     last_received_at: float
     ping_at: float
     ping_every_s: float = PING_EVERY_S
+    open_sent_at: float = 0.0
     opened: bool = False
     ended: bool = False
     go_away_received: bool = False
@@ -129,6 +130,8 @@ class Session:
         self._batching = False
         self._has_urgent_outcome = False
         self.features = frozenset[str]()
+        self._restart_grace_until = 0.0
+        """When the period that a restarting broker announced ends, or 0 once a session has opened."""
         self._to_renew: list[Lease[Attempt]] = []
         self._timed_out_leases: dict[str, Lease[Attempt]] = {}
         """The leases of steps that have timed out, until the broker knows that their handlers have stopped."""
@@ -185,6 +188,10 @@ class Session:
         self._post(lambda: self._put_step(attempt, pending))
         return Reply(pending.saved)
 
+    def waive_restart_grace(self, attempt: Attempt) -> None:
+        """Ask for no restart grace period for this attempt."""
+        self._post(lambda: self._put_waiver(attempt))
+
     def _post(self, item: Callable[[], None]) -> None:
         self._inbox.append(item)
         self.schedule_flush()
@@ -201,6 +208,11 @@ class Session:
         """The number of job outcomes that the broker has not acknowledged."""
         return self._buffer.unsettled + len(self._postponed) + len(self._inbox)
 
+    @property
+    def is_in_restart_grace(self) -> bool:
+        """Whether the broker is restarting, and has promised to keep this worker's leases."""
+        return self._clock.monotonic() < self._restart_grace_until
+
     def wake(self) -> None:
         """Wake the writer to check for messages to send."""
         if self._stream is not None and self._stream.opened:
@@ -211,6 +223,12 @@ class Session:
         if not self._buffer.draining:
             self._buffer.drain()
             self.wake()
+
+    def announce_stop(self, within_s: float) -> None:
+        """Drain, and limit any restart grace period to the time until the worker gives up its jobs."""
+        self._buffer.stops_at = self._clock.monotonic() + within_s
+        self._buffer.drain()
+        self.wake()
 
     def reopen(self) -> None:
         """Replace the stream, which withdraws its unused credit. The leases are kept."""
@@ -286,6 +304,7 @@ class Session:
                     return
 
     async def _write(self, stream: _StreamState) -> AsyncIterator[wire.WorkRequest]:
+        stream.open_sent_at = self._clock.monotonic()
         yield self._open_frame()
         while True:
             await stream.wake.wait()
@@ -311,6 +330,7 @@ class Session:
         frame = wire.WorkRequest()
         frame.open.worker.CopyFrom(self._identity)
         frame.open.max_frame_bytes = MAX_FRAME_BYTES
+        frame.open.supports_restart_grace = True
         for slots in self._pools.values():
             slots.open_credit = (
                 0  # Credit that was granted on an earlier stream does not carry over.
@@ -367,7 +387,7 @@ class Session:
         if response.HasField("drained") and self._buffer.draining:
             self._drained.set()
         if response.HasField("go_away"):
-            self._on_go_away(stream, response.go_away)
+            self._on_go_away(stream, response.go_away, now)
 
     def _update_batching(self) -> None:
         """Decide whether to delay job outcomes, so that they are sent together.
@@ -392,7 +412,12 @@ class Session:
         stream.ping_at = now + stream.ping_every_s
         self._buffer.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
         self.features = frozenset(opened.features)
+        if self._restart_grace_until:
+            self._end_restart_grace(stream.open_sent_at, now)
         self.leases.connected(now)
+        self._buffer.waivers = [
+            lease.token for lease in self.leases.held() if lease.waives_restart_grace
+        ]
         self._on_interrupts(opened.interrupts)
         self.reconnect.opened(now)
         self._schedule_timer()
@@ -498,11 +523,37 @@ class Session:
             self._pauses.record(self._timer_at, self._clock.monotonic())
         self._pauses.explain_loss(lease)
 
-    def _on_go_away(self, stream: _StreamState, go_away: wire.WorkResponse.GoAway) -> None:
+    def _on_go_away(
+        self, stream: _StreamState, go_away: wire.WorkResponse.GoAway, now: float
+    ) -> None:
         if go_away.drain:
             self._listener.on_drain_requested(go_away.reason)
-        else:
-            stream.go_away_received = True
+            return
+        stream.go_away_received = True
+        if go_away.restart_grace_ms:
+            self._begin_restart_grace(go_away.restart_grace_ms / 1000, now)
+
+    def _begin_restart_grace(self, period_s: float, now: float) -> None:
+        """Keep the leases while the broker restarts (rule 1.24)."""
+        until = now + period_s
+        if self._buffer.stops_at is not None:
+            until = min(until, self._buffer.stops_at)
+        self._restart_grace_until = until
+        kept = self.leases.begin_restart_grace(until, now)
+        for lease in kept:
+            lease.owner.restart_grace_until = until
+        if kept:
+            _log.info(
+                "broker_restarting: keeping %d jobs for up to %.0f s",
+                len(kept),
+                max(0, until - now),
+            )
+
+    def _end_restart_grace(self, open_sent_at: float, now: float) -> None:
+        self._restart_grace_until = 0.0
+        self.leases.end_restart_grace(open_sent_at, now)
+        for lease in self.leases.held():
+            lease.owner.restart_grace_until = min(lease.owner.restart_grace_until, now)
 
     def _flush(self) -> None:
         # Clear the flag first. A concurrent message then causes a spurious flush instead of a lost
@@ -572,6 +623,11 @@ class Session:
             pending.fail(errors.LeaseLost())
         else:
             self._buffer.steps.unsent.append(pending)
+
+    def _put_waiver(self, attempt: Attempt) -> None:
+        if (lease := self.leases.find(attempt.token)) is not None:
+            lease.waives_restart_grace = True
+            self._buffer.waivers.append(lease.token)
 
     def _is_running(self, attempt: Attempt) -> bool:
         lease = self.leases.find(attempt.token)

@@ -47,6 +47,11 @@ async def fetch_worker_absence(admin: Admin, job: types.Job) -> str:
 def explain_state(job: types.Job, now_ms: int) -> str:
     """Return the job's state followed by the reason for it."""
     state = proto_values.enum_label(types.JobState, job.state)
+    if job.in_restart_grace:
+        return (
+            f"active on worker {job.worker_id}, which has not renewed its lease since the broker's planned restart. "
+            f"The job is kept for it until the restart grace period ends {_when(job.lease_expires_at_ms, now_ms)}"
+        )
     if job.blocked.reason:
         since = time_text.short(now_ms - job.blocked.since_at_ms)
         if job.state != types.JOB_STATE_ACTIVE:

@@ -178,6 +178,7 @@ class JobRecord(Value, frozen=True):
     Attributes:
         state: The stored state. The reader must report a delayed job as waiting once it is due.
         lease_expires_at_ms: When the lease expires. The engine sets this.
+        in_restart_grace: Whether a restart grace period extends the lease. The engine sets this.
         caused_by: The scheduled run that replaced this job, or the child that caused it to fail.
         node: The job's position in its flow, if it is part of one.
     """
@@ -230,6 +231,7 @@ class JobRecord(Value, frozen=True):
     blocked: Blocked | None = None
     waiting_approvals: int = 0
     pinned_spec_hashes: dict[str, str] | None = None
+    in_restart_grace: bool = False
 
 
 class GetJob(msgspec.Struct, frozen=True, array_like=True, tag=50):

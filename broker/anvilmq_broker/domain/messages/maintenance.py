@@ -83,6 +83,18 @@ class ResumedBroker(msgspec.Struct, frozen=True, array_like=True, tag=511):
     resumed: bool
 
 
+class StoreRestartGraces(msgspec.Struct, frozen=True, array_like=True, tag=1_210):
+    """Replace the stored grace periods, which are given by lease token (rule 1.24). Returns Done."""
+
+    periods_ms: dict[str, int]
+
+
+class EndRestartGraces(msgspec.Struct, frozen=True, array_like=True, tag=1_211):
+    """Delete the stored grace periods of the leases with these tokens. Returns Done."""
+
+    tokens: list[str]
+
+
 class GetInfo(msgspec.Struct, frozen=True, array_like=True, tag=57):
     """Get information about the engine. Returns Info."""
 

@@ -75,12 +75,14 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
     Attributes:
         session: A number that is unique within the gateway's connection.
         resume: The leases that the worker still holds. Its other session leases are released.
+        supports_restart_grace: Whether the worker can keep its leases during a restart (rule 1.24).
     """
 
     session: int
     worker: WorkerIdentity
     pools: list[Pool]
     resume: list[LeaseRef] = []
+    supports_restart_grace: bool = False
 
 
 class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):
@@ -96,10 +98,22 @@ class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):
 
 
 class DrainSession(msgspec.Struct, frozen=True, array_like=True, tag=72):
-    """Stop deliveries to these worker pools, or drain the whole worker if none are listed. The response is Drained."""
+    """Stop deliveries to these worker pools, or drain the whole worker if none are listed. The response is Drained.
+
+    Attributes:
+        stops_within_ms: The time until a worker that is shutting down gives up its jobs.
+    """
 
     session: int
     pools: list[int] = []
+    stops_within_ms: int | None = None
+
+
+class WaiveRestartGrace(msgspec.Struct, frozen=True, array_like=True, tag=1_212):
+    """Report that these leases of the session's worker need no restart grace period (rule 1.24)."""
+
+    session: int
+    tokens: list[str]
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, tag=73):

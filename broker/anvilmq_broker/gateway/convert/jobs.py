@@ -138,6 +138,7 @@ def job_message(record: JobRecord, now_ms: int, *, full: bool) -> types_pb2.Job:
         finished_at_ms=record.finished_at_ms,
         expires_at_ms=record.expires_at_ms,
         lease_expires_at_ms=record.lease_expires_at_ms,
+        in_restart_grace=record.in_restart_grace,
         worker_id=unscoped(record.worker_id),
         finish_reason=proto_enum(record.finish_reason),
         finish_message=record.finish_message,

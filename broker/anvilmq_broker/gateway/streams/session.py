@@ -8,7 +8,7 @@ it, or when the worker sends nothing for three ping intervals.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -44,6 +44,7 @@ from anvilmq_broker.domain.messages.workers import (
     SessionSeen,
     Setbacks,
     Undeliver,
+    WaiveRestartGrace,
 )
 from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, unwrap
@@ -135,11 +136,14 @@ class Session:
                 with suppress(asyncio.CancelledError):
                     await asyncio.shield(closing)
 
-    def shut_down(self, within_ms: int) -> None:
-        """Ask the worker to reconnect because the broker is shutting down."""
-        self._buffer.go_away(
-            pb.WorkResponse.GoAway(within_ms=within_ms, reason="the broker is shutting down")
+    def shut_down(self, within_ms: int, restart_graces_ms: Mapping[str, int]) -> None:
+        """Ask the worker to reconnect because the broker is shutting down, and announce its grace period."""
+        go_away = pb.WorkResponse.GoAway(
+            within_ms=within_ms,
+            reason="the broker is shutting down",
+            restart_grace_ms=restart_graces_ms.get(self._worker.worker_id, 0),
         )
+        self._buffer.go_away(go_away)
         self._wake_writer.set()
 
     def reauthorize(self) -> None:
@@ -220,7 +224,13 @@ class Session:
         leases, self._malformed_leases = workers.parse_leases(opening.resume, "open.resume")
         self._broker = self._context.broker
         self._broker.attach(
-            OpenSession(self._number, self._worker, list(self._pools.values()), leases),
+            OpenSession(
+                self._number,
+                self._worker,
+                list(self._pools.values()),
+                leases,
+                opening.supports_restart_grace,
+            ),
             self._on_notice,
         )
 
@@ -239,6 +249,8 @@ class Session:
             await self._settle(frame.settle)
         if frame.credits:
             self._credit(frame.credits)
+        if frame.without_restart_grace:
+            self._waive_restart_grace(frame.without_restart_grace)
         if frame.HasField("drain"):
             self._drain(frame.drain)
         if frame.HasField("ping"):
@@ -363,7 +375,16 @@ class Session:
         for index, pool in enumerate(request.pools):
             if pool not in self._pools:
                 raise invalid(f"drain.pools[{index}]", f"the session has no pool {pool}")
-        self._attach(DrainSession(self._number, list(request.pools)))
+        stops_within_ms = None
+        if request.HasField("stops_within_ms"):
+            stops_within_ms = validate.number(
+                request.stops_within_ms, "drain.stops_within_ms", 0, limits.MAX_INTEGER
+            )
+        self._attach(DrainSession(self._number, list(request.pools), stops_within_ms))
+
+    def _waive_restart_grace(self, tokens: Sequence[str]) -> None:
+        validate.batch(len(tokens), "without_restart_grace", limits.MAX_SETTLE_BATCH)
+        self._attach(WaiveRestartGrace(self._number, list(tokens)))
 
     def _check_queues(self) -> None:
         for pool in self._pools.values():

@@ -78,6 +78,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         ],
         "removed_jobs": db.run("export_removed_jobs"),
         "pending_steps": db.run("all_tasks"),
+        "restart_graces": db.run("all_restart_graces"),
         "ticks": db.run("export_ticks"),
         "triggers": db.run("export_triggers"),
     }

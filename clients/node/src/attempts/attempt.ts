@@ -68,6 +68,7 @@ export const claimedAttempts = new Map<string, Attempt>();
 export const RENEW_FRACTION = 1 / 3;
 /** Fraction of a new lease that is assumed to remain when the job arrives. */
 const REMAINING_FRACTION = 0.9;
+const UNREACHABLE = [status.UNAVAILABLE, status.DEADLINE_EXCEEDED];
 const MAX_MESSAGE_LENGTH = 4 << 10;
 const MAX_STACK_LENGTH = 32 << 10;
 const MAX_CAUSES = 10;
@@ -81,6 +82,8 @@ export class Attempt implements Sized {
   token: string;
   renewAt: number;
   expiresAt: number;
+  /** When the latest restart grace period ends or ended. The lease does not expire before then. */
+  restartGraceUntil = 0;
   /** The job that was passed to the processor, once it has started. */
   job: Untyped;
   scheduler: api.Scheduler | null | undefined;
@@ -116,6 +119,24 @@ export class Attempt implements Sized {
   /** Whether the attempt has no outcome yet, and its lease is not known to be lost. */
   get isHeld(): boolean {
     return !this.settlement && (!this.interruption || this.interruption.reason === "CANCEL_REQUESTED");
+  }
+
+  /** Whether the lease has expired without a renewal. */
+  hasExpired(now: number): boolean {
+    return now >= Math.max(this.expiresAt, this.restartGraceUntil);
+  }
+
+  /** Makes a call that is safe to repeat, and repeats it if it times out during a planned restart of the broker. */
+  async outlastRestart<T>(send: () => Promise<T>): Promise<T> {
+    for (;;) {
+      const startedAt = performance.now();
+      try {
+        return await send();
+      } catch (error) {
+        const isUnreachable = error instanceof AnvilError && UNREACHABLE.includes(error.code);
+        if (!isUnreachable || startedAt >= this.restartGraceUntil || this.interruption) throw error;
+      }
+    }
   }
 
   /** The signal is created on first use, because that costs more than running an empty job. */
@@ -272,7 +293,9 @@ export class Attempt implements Sized {
 
   /** Returns whether the lease is still valid. */
   async renewNow(): Promise<boolean> {
-    const { interrupts } = await this.holder.connection.call("RenewLeases", { leases: [this] });
+    const { interrupts } = await this.outlastRestart(() =>
+      this.holder.connection.call("RenewLeases", { leases: [this] }),
+    );
     if (interrupts.some(({ cause }) => cause !== api.InterruptCause.CANCEL_REQUESTED)) return false;
     this.expiresAt = performance.now() + this.delivery.leaseMs;
     return true;
@@ -283,7 +306,7 @@ export class Attempt implements Sized {
     record();
     try {
       const request = { settlements: [this.settlement ?? {}], retention: this.holder.retention };
-      const { states, errors } = await this.holder.connection.call("SettleJobs", request);
+      const { states, errors } = await this.outlastRestart(() => this.holder.connection.call("SettleJobs", request));
       if (errors[0]) throw new AnvilError(errors[0]);
       this.holder.forget(this);
       return states[0] as api.JobState;

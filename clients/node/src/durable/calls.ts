@@ -97,7 +97,7 @@ export class Calls {
     const parts = [...specsOf(node).map(({ data }) => data), node.template?.parametersJson];
     const size = parts.reduce((total, part) => total + (part?.length ?? 0) + NODE_OVERHEAD_BYTES, 0);
     try {
-      await run.replay.running(() => this.#batcher.submit(node, size));
+      await run.replay.running(() => run.attempt.outlastRestart(() => this.#batcher.submit(node, size)));
     } catch (error) {
       if (!isPermanent(error)) return run.refused(error);
       run.leaveHistory();

@@ -164,7 +164,7 @@ export class Run implements DurableHooks {
 
   /** Reads from the broker. A failure ends the run. */
   read<T>(request: () => Promise<T>): Promise<T> {
-    return this.replay.running(request, true).catch((error) => this.refused(error));
+    return this.replay.running(() => this.attempt.outlastRestart(request), true).catch((error) => this.refused(error));
   }
 
   /** Waits until the branch may do something new, or throws the job's cancellation if it must not. */
@@ -345,7 +345,7 @@ export class Run implements DurableHooks {
   #submit(record: Init<api.StepResult>): Promise<number> {
     const { jobId, leaseToken } = this.attempt;
     const size = (record.value?.length ?? 0) + STEP_OVERHEAD_BYTES + (record.error ? ERROR_BYTES : 0);
-    return getSaver(this.connection).submit({ ...record, jobId, leaseToken }, size);
+    return this.attempt.outlastRestart(() => getSaver(this.connection).submit({ ...record, jobId, leaseToken }, size));
   }
 }
 

@@ -312,7 +312,9 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   async updateData(data: Data): Promise<void> {
     const payload = { data: encodePayload(data, "data"), contentType: "application/json" };
     const leaseToken = this.#heldAttempt()?.leaseToken ?? (this.#attempt?.interruption && this.#attempt.leaseToken);
-    await this[internal.connection].call("UpdateJob", { jobId: this[internal.brokerId], leaseToken, ...payload });
+    const request = { jobId: this[internal.brokerId], leaseToken, ...payload };
+    const update = () => this[internal.connection].call("UpdateJob", request);
+    await (this.#heldAttempt()?.outlastRestart(update) ?? update());
     this.data = data;
   }
 

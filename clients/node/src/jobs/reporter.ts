@@ -109,7 +109,7 @@ export class Reporter {
     const { connection, jobId, attempt, keepLines } = this;
     // An interrupted attempt keeps using its token, so that it cannot overwrite the progress of its successor.
     const hasLease = attempt && (!attempt.settlement || attempt.interruption);
-    if (!hasLease || keepLines !== undefined) await connection.require("job_controls");
+    if (!hasLease || keepLines !== undefined) await this.#persist(() => connection.require("job_controls"));
     const target = hasLease ? { jobId, leaseToken: attempt.leaseToken } : { jobId, withoutLease: true };
     // If the stream cannot store a report, the unary call either stores it or says why.
     const stream = hasLease ? attempt : undefined;
@@ -136,7 +136,7 @@ export class Reporter {
       try {
         return await send();
       } catch (error) {
-        if (!isTransient(error) || !this.attempt?.isHeld || performance.now() > this.attempt.expiresAt) throw error;
+        if (!isTransient(error) || !this.attempt?.isHeld || this.attempt.hasExpired(performance.now())) throw error;
       }
     }
   }

@@ -17,6 +17,8 @@ const MAX_CREDIT = 1000;
 const MISSED_PINGS = 3;
 /** A round trip can overtake the jobs that the broker is assigning at the same moment, but a second one cannot. */
 const PROBES = 2;
+/** A closing worker waits for its jobs until it is killed, so it cannot promise to outlast a restart of the broker. */
+const CLOSING = { drain: { stopsWithinMs: 0 } };
 const NO_LEASE = { jobId: "none", leaseToken: "none" };
 
 export interface SessionOptions {
@@ -77,6 +79,7 @@ export class Session {
   #fatalError: Error | undefined;
   #pingEveryMs = 10_000;
   #pingAt = 0;
+  #openSentAt = 0;
   #lastResponseAt = 0;
   #lastTickAt = performance.now();
 
@@ -138,7 +141,7 @@ export class Session {
 
   /** Stops requesting jobs. */
   drain(): void {
-    if (!this.#draining && this.#isOpen) this.#send({ drain: {} });
+    if (!this.#draining && this.#isOpen) this.#send(CLOSING);
     this.#draining = true;
   }
 
@@ -148,8 +151,10 @@ export class Session {
       this.#onResponse(response);
     });
     this.#lastResponseAt = performance.now();
+    this.#openSentAt = performance.now();
+    const supportsRestartGrace = this.options.renewsLeases;
     // The broker releases every lease that is missing from `resume`.
-    this.#send({ open: { ...this.options.opening, resume: [...this.held.values()] } });
+    this.#send({ open: { ...this.options.opening, supportsRestartGrace, resume: [...this.held.values()] } });
     const error = await this.#stream.ended;
     this.#stream = undefined;
     this.reports.onClose();
@@ -251,10 +256,30 @@ export class Session {
       this.#withdrawing = false;
     }
     if (response.goAway?.drain) this.listener.onDrainRequested();
-    else if (response.goAway) this.#stream?.cancel("the broker asked the worker to reconnect");
+    else if (response.goAway) this.#onGoAway(response.goAway, now);
     // Completions may have accumulated, or the worker's capacity may exceed the credit limit.
     if (this.#unsent.length || !this.#credit || this.#hasUnreportedSlots()) this.#scheduleFlush();
     this.listener.onActivity();
+  }
+
+  #onGoAway({ restartGraceMs }: api.WorkResponseGoAway, now: number): void {
+    if (restartGraceMs) {
+      for (const attempt of this.held.values()) attempt.restartGraceUntil = now + restartGraceMs;
+    }
+    this.#stream?.cancel("the broker asked the worker to reconnect");
+  }
+
+  /** Gives the leases their ordinary duration again, because a new session has opened. */
+  #endRestartGrace(now: number): void {
+    for (const attempt of this.held.values()) {
+      if (attempt.restartGraceUntil <= now) continue;
+      const { leaseMs } = attempt.delivery;
+      // The broker renewed the lease when the session opened. It also honours the period until the next renewal, which
+      // has not been sent yet. That saves a short lease if the session was slow to open.
+      const stillGrantedUntil = Math.min(attempt.restartGraceUntil, now + leaseMs);
+      attempt.expiresAt = Math.max(attempt.expiresAt, this.#openSentAt + leaseMs, stillGrantedUntil);
+      attempt.restartGraceUntil = now;
+    }
   }
 
   #onOpened(opened: api.WorkResponseOpened, now: number): void {
@@ -269,9 +294,10 @@ export class Session {
     this.maxFrameBytes = opened.maxFrameBytes || this.maxFrameBytes;
     this.#pingEveryMs = opened.pingEveryMs || this.#pingEveryMs;
     this.#pingAt = now + this.#pingEveryMs;
+    this.#endRestartGrace(now);
     this.#onInterrupts(opened.interrupts);
     this.#renew([...this.held.values()], now);
-    if (this.#draining) this.#send({ drain: {} });
+    if (this.#draining) this.#send(CLOSING);
     this.#scheduleFlush();
     this.listener.onOpen();
   }
@@ -364,8 +390,11 @@ export class Session {
     const due: Attempt[] = [];
     for (const attempt of this.held.values()) {
       attempt.expiresAt = Math.min(attempt.expiresAt + blockedMs, now + attempt.delivery.leaseMs);
-      if (now >= attempt.expiresAt && !attempt.settlement && this.options.renewsLeases) {
+      if (attempt.hasExpired(now) && !attempt.settlement && this.options.renewsLeases) {
         this.#lose(attempt, "LEASE_LOST", "the lease expired before it could be renewed");
+      } else if (timesOutDuringRestart(attempt, now)) {
+        if (attempt.delivery.flowId) this.#stopping.add(attempt);
+        this.#lose(attempt, "ATTEMPT_TIMEOUT", "the attempt took longer than its timeout");
       } else if (now >= attempt.renewAt) {
         due.push(attempt);
       }
@@ -382,4 +411,10 @@ export class Session {
     }
     this.listener.onActivity();
   }
+}
+
+/** The broker normally enforces an attempt's timeout, but it cannot while it is restarting. */
+function timesOutDuringRestart({ restartGraceUntil, settlement, receivedAt, delivery }: Attempt, now: number): boolean {
+  if (now >= restartGraceUntil || settlement || !delivery.attemptTimeoutMs) return false;
+  return now >= receivedAt + delivery.attemptTimeoutMs;
 }

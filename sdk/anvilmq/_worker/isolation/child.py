@@ -206,6 +206,8 @@ class _Child:
                         self._loop.call_soon_threadsafe(attempt.cancel_task)
                         if cause is not Cause.SHUTDOWN:
                             self._interrupt_sync_handler(attempt)
+                    case messages.RestartGrace(until) if attempt is not None:
+                        attempt.restart_grace_until = until
                     case messages.Stop():
                         self._requests.put(None)
         os.killpg(0, signal.SIGKILL)

@@ -38,6 +38,12 @@ class Interrupt(NamedTuple):
     text: str
 
 
+class RestartGrace(NamedTuple):
+    """Passes on `Attempt.restart_grace_until`. Both processes have the same monotonic clock."""
+
+    until: float
+
+
 class Stop(NamedTuple):
     """Asks an idle child to run its shutdown hooks and exit."""
 

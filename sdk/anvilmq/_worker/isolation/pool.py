@@ -120,6 +120,7 @@ class ProcessPool:
         )
         child.job_count += 1
         notified, kill_at = False, math.inf
+        restart_grace_until = 0.0
         while (cause := attempt.cause) in (None, Cause.SHUTDOWN):
             if time.monotonic() > kill_at:
                 error = errors.HandlerCrashed("the handler's process was killed at its time limit")
@@ -128,6 +129,9 @@ class ProcessPool:
             if cause is not None and not notified:
                 notified = True
                 child.send(messages.Interrupt(cause, attempt.cause_text))
+            if attempt.restart_grace_until != restart_grace_until:
+                restart_grace_until = attempt.restart_grace_until
+                child.send(messages.RestartGrace(restart_grace_until))
             match child.receive():
                 case messages.Progress(attempt.token, progress_json):
                     attempt.reports.report_progress(attempt, progress_json)

@@ -1,0 +1,280 @@
+"""Real workers and a real broker on one manual clock, with a network and a broker that can fail."""
+
+import asyncio
+import copy
+import math
+import random
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any
+
+from anvilmq import Anvil, errors
+from anvilmq._producer.client import Client
+from anvilmq._testing.clock import EngineClock
+from anvilmq._transport.clock import ManualClock
+from anvilmq._transport.iothread import InlineIo
+from anvilmq._transport.loopback import Loopback
+from anvilmq._transport.settings import Settings
+from anvilmq.admin import Admin
+from anvilmq.context import Job
+from anvilmq.worker import Worker
+from anvilmq_broker.app.inproc import Inproc
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.store.memory import MemoryStore
+from anvilmq_proto.v1 import job_service_pb2 as jobs
+from anvilmq_proto.v1 import types_pb2 as types
+from tests.support.faulty_transport import run_until_idle
+from tests.support.rng import SeededRandom
+
+QUEUE = "reports"
+LEASE_S = 30
+PERIOD_S = 120
+SHUTDOWN_S = 25
+
+
+class SteppedClock(EngineClock):
+    """The broker's clock, whose date can be changed."""
+
+    offset_ms = 0
+
+    def wall_ms(self):
+        return super().wall_ms() + self.offset_ms
+
+
+@dataclass
+class Start:
+    """One start of a handler."""
+
+    job: Job
+    node: "Node"
+    at: float
+    has_ended: bool = False
+
+    @property
+    def is_held(self):
+        """Whether the handler is running, and has not been told to stop."""
+        return not self.has_ended and self.job.cause is None
+
+
+class Link:
+    """One worker's transport. It notes what reaches the broker, for the histories' model.
+
+    With `is_released`, it hides the fields that a worker of version 0.7 does not have.
+    """
+
+    def __init__(self, site, *, is_released):
+        self.is_released = is_released
+        self.is_cut = False
+        self.has_session = False
+        self.has_reported_stop = False
+        self.tokens = set()
+        self._site = site
+        self._cuts = 0
+
+    def cut(self):
+        """Lose the open stream silently, and refuse new calls until `is_cut` is cleared."""
+        self.is_cut = True
+        self._cuts += 1
+
+    async def unary(self, method, request, *, timeout_s):
+        return await self._connect().unary(method, request, timeout_s=None)
+
+    async def stream(self, method, requests):
+        cuts = self._cuts
+        self.has_reported_stop = False
+        async with aclosing(requests):
+            responses = self._connect().stream(method, self._forward(requests, cuts))
+            try:
+                async with aclosing(responses):
+                    async for response in responses:
+                        self._note_response(response)
+                        if cuts == self._cuts:
+                            yield response
+            except errors.CallError:
+                if cuts == self._cuts:
+                    raise
+            finally:
+                self.has_session = False
+            if cuts != self._cuts:
+                await asyncio.Event().wait()
+
+    async def wait_reachable(self):
+        await asyncio.Event().wait()
+
+    async def close(self): ...
+
+    def _connect(self):
+        if self.is_cut or self._site.broker is None:
+            raise errors.Unavailable("connection refused")
+        return Loopback(self._site.broker)
+
+    async def _forward(self, requests, cuts):
+        async for request in requests:
+            if cuts != self._cuts:
+                continue
+            frame = copy.deepcopy(request)
+            if self.is_released and frame.HasField("open"):
+                frame.open.ClearField("supports_restart_grace")
+            self.has_reported_stop |= frame.drain.HasField("stops_within_ms")
+            for lease in (*frame.open.resume, *frame.renew.leases):
+                self._site.renewed_at[lease.lease_token] = self._site.now
+            for lease in frame.renew.leases:
+                self._site.periods_s.pop(lease.lease_token, None)
+            yield frame
+
+    def _note_response(self, response):
+        self.has_session = True
+        for delivery in response.deliveries:
+            self.tokens.add(delivery.lease_token)
+            self._site.renewed_at[delivery.lease_token] = self._site.now
+        if self.is_released and response.HasField("go_away"):
+            response.go_away.ClearField("restart_grace_ms")
+
+
+class Node:
+    """A worker whose `work` handler runs for as many seconds as its payload says."""
+
+    def __init__(self, site, *, is_released, shutdown_s):
+        self.link = Link(site, is_released=is_released)
+        self.stops_at = math.inf
+        self.app = Anvil()
+        self._site = site
+        self._shutdown_s = shutdown_s
+        client = Client(Settings(address="test:1"), InlineIo(site.clock), lambda: self.link, rng=site.random.random)
+        self.app.use_client(client)
+        self.worker = Worker(self.app, queues=[QUEUE], concurrency=2, prefetch=0, grace=f"{shutdown_s}s")
+
+        @self.app.job(queue=QUEUE)
+        async def work(job: Job, seconds: int) -> None:
+            start = site.note_start(job, self)
+            try:
+                await site.clock.sleep(seconds)
+            finally:
+                start.has_ended = True
+
+    @property
+    def has_exited(self):
+        return self.worker.runtime.dispatcher.finished.done()
+
+    async def drain(self):
+        """Begin a graceful shutdown, as on SIGTERM."""
+        if self.stops_at == math.inf:
+            self.stops_at = self._site.now + self._shutdown_s
+            self.worker.drain()
+        await self._site.settle()
+
+    async def kill(self):
+        if not self.has_exited:
+            await self.worker.runtime.dispatcher.kill()
+        await self._site.settle()
+
+
+class Site:
+    """A broker that can be stopped and started, and its workers.
+
+    Attributes:
+        starts: Every start of a handler.
+        overlaps: A description of each start whose job another handler still held.
+        renewed_at: By lease token, when the broker last delivered or renewed the lease.
+        periods_s: By lease token, the grace period that rule 1.24 lets the broker grant.
+    """
+
+    def __init__(self, seed=0):
+        self.random = random.Random(seed)
+        self.clock = ManualClock()
+        self.broker_clock = SteppedClock(self.clock)
+        self.store = MemoryStore(rng=SeededRandom(seed))
+        self.broker: Any = None
+        self.nodes, self.starts, self.overlaps = [], [], []
+        self.renewed_at, self.periods_s = {}, {}
+
+    async def __aenter__(self):
+        await self.start_broker()
+        return self
+
+    async def __aexit__(self, *exc_info):
+        for node in self.nodes:
+            await node.kill()
+        if self.broker is not None:
+            await self.crash_broker()
+
+    @property
+    def now(self):
+        return self.clock.monotonic()
+
+    async def start_broker(self):
+        self.engine = InprocEngine(self.store, self.broker_clock, held=True)
+        broker = Inproc(self.engine, clock=self.broker_clock, timers=self.clock)
+        await broker.start()
+        self.broker, self.started_at = broker, self.now
+        self.admin = Admin(Loopback(broker), timeout_s=60)
+
+    async def stop_broker(self):
+        """Stop the broker gracefully, with a restart grace period."""
+        self._note_periods()
+        announcing = asyncio.create_task(self.broker.announce_restart(PERIOD_S * 1_000))
+        await self.advance(1.1)
+        await announcing
+        await self.crash_broker()
+
+    async def crash_broker(self, *, after_storing=False):
+        """End the broker without a word to its workers, optionally just after it has stored the periods."""
+        if after_storing:
+            self._note_periods()
+            await self.engine.prepare_restart(PERIOD_S * 1_000)
+        broker, self.broker = self.broker, None
+        await self.engine.stop()
+        await run_until_idle()
+        await broker.stop()
+
+    async def start_worker(self, *, is_released=False, shutdown_s=SHUTDOWN_S, define=lambda app: None):
+        node = Node(self, is_released=is_released, shutdown_s=shutdown_s)
+        define(node.app)
+        self.nodes.append(node)
+        await node.worker.start()
+        await self.settle()
+        return node
+
+    async def add(self, seconds=3_600, name="work", **policy):
+        spec = types.JobSpec(queue=QUEUE, name=name, data=b"%d" % seconds, policy=policy)
+        response = await self.admin.add_job(jobs.AddJobRequest(job=spec))
+        await self.settle()
+        return response.job_id
+
+    async def job(self, job_id):
+        return (await self.admin.get_job(jobs.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_FULL))).job
+
+    def active_tokens(self):
+        return [
+            token for (token,) in self.store.database.execute(f"SELECT token FROM jobs WHERE state = {State.ACTIVE:d}")
+        ]
+
+    def note_start(self, job, node):
+        if any(earlier.job.id == job.id and earlier.is_held for earlier in self.starts):
+            self.overlaps.append(f"job {job.id} was redelivered at {self.now:.1f} while its worker still held it")
+        self.starts.append(Start(job, node, self.now))
+        return self.starts[-1]
+
+    async def settle(self):
+        await run_until_idle()
+
+    async def advance(self, seconds):
+        """Move the clock, and run the timers of the workers and the broker in order."""
+        await run_until_idle()
+        end_ms = self.clock.now_ms() + round(seconds * 1_000)
+        while (remaining_ms := end_ms - self.clock.now_ms()) > 0:
+            if self.broker is None:
+                self.broker_clock.advance(remaining_ms)
+            else:
+                await self.engine.advance(self.broker_clock.limit_step(remaining_ms))
+            await run_until_idle()
+
+    def _note_periods(self):
+        for node in self.nodes:
+            if node.link.has_session and not node.link.is_released:
+                # The broker never learns that a worker is stopping if their stream is cut.
+                is_heard = node.link.has_reported_stop
+                period_s = min(PERIOD_S, node.stops_at - self.now) if is_heard else PERIOD_S
+                for token in node.link.tokens:
+                    self.periods_s[token] = max(period_s, self.periods_s.get(token, 0))
