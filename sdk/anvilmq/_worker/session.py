@@ -633,14 +633,15 @@ class Session:
         lease = self.leases.find(attempt.token)
         return lease is not None and not lease.settling
 
-    def _schedule_timer(self) -> None:
+    def _schedule_timer(self, *, for_reports: bool = True) -> None:
         """Set a single timer for the next lease deadline, ping or report."""
         at = self.leases.next_at
         if (stream := self._stream) is not None:
             if stream.ping_at < at:
                 at = stream.ping_at
             if (
-                stream.opened
+                for_reports
+                and stream.opened
                 and (report_at := self._buffer.next_report_at()) is not None
                 and report_at < at
             ):
@@ -665,8 +666,9 @@ class Session:
         if stream is not None and now >= stream.ping_at:
             self._ping(stream, now)
         self.wake()
-        if stream is None or not stream.opened:
-            self._schedule_timer()
+        # Leases must expire even while the writer is blocked. Reports stay due until the writer has
+        # sent them, so it sets their timer itself.
+        self._schedule_timer(for_reports=False)
 
     def _sweep(self, stream: _StreamState | None, now: float) -> None:
         """Interrupt attempts whose lease or timeout has expired, and queue the renewals that are due."""

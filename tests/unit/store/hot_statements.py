@@ -7,6 +7,7 @@ COLD: Final = {
     "all_counts",
     "all_due",
     "all_queues",
+    "all_restart_graces",
     "parked_jobs",
     "rewind_waits",
     "templates_mentioning",
