@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from anvilmq import errors
 from anvilmq.admin import Admin
@@ -22,8 +22,7 @@ class Approver:
     """Decides each approval once it is due.
 
     Raises:
-        UsageError: A pattern matches no approval, or an approval matches no pattern and stdin is
-            not a terminal.
+        UsageError: A pattern matches no approval.
     """
 
     def __init__(
@@ -35,7 +34,6 @@ class Approver:
         self._steps = [step for step in steps if step.is_approval]
         self._check_patterns("--approve", approved)
         self._check_patterns("--reject", rejected)
-        self._check_can_decide()
 
     def _check_patterns(self, flag: str, given: list[str]) -> None:
         """Raise UsageError if one of an option's patterns matches no approval step."""
@@ -45,9 +43,14 @@ class Approver:
                     flag, f"no approval matches {pattern!r}; {stubs.list_paths(self._steps)}"
                 )
 
-    def _check_can_decide(self) -> None:
-        """Raise an error if no option decides an approval, and there is no terminal to ask on."""
+    def check_can_decide(self, completed_paths: Collection[str] = ()) -> None:
+        """Raise an error if no option decides an approval, and there is no terminal to ask on.
+
+        An approval needs no decision if it, or a step around it, is among the `completed_paths`.
+        """
         for step in self._steps:
+            if any(f"{step.path}.".startswith(f"{path}.") for path in completed_paths):
+                continue
             is_decided = any(
                 patterns.coverage(pattern, step.names.paths) is Coverage.ALL
                 for pattern in (*self._approved, *self._rejected)

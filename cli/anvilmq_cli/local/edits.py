@@ -19,7 +19,7 @@ from anvilmq_cli.local.saved_runs import Outline
 _EDITABLE_IN_SPEC: Final = ("podDefaults", "allowedNames")
 _EDITABLE_IN_JOB: Final = ("pod", "http", "workspace", *inline.POD_OPTIONS)
 """The fields that the runner reads for each attempt. The broker has stored all the others."""
-_REMEDY: Final = "undo that edit, or remove --resume to start a new run"
+REMEDY: Final = "undo that edit, or remove --resume to start a new run"
 
 
 def outline(bundle: Bundle, entry: Resource, steps: Sequence[Step]) -> Outline:
@@ -50,22 +50,17 @@ def outline(bundle: Bundle, entry: Resource, steps: Sequence[Step]) -> Outline:
 
 
 def check(saved: Outline, current: Outline) -> None:
-    """Raise UsageError for the first edit that a resumed run could not apply."""
+    """Raise UsageError for the first edit of a field that the broker has stored."""
     for title in {**saved.fields, **current.fields}:
         before = saved.fields.get(title)
         after = current.fields.get(title)
         if before is None or after is None:
             change = "added" if before is None else "removed"
-            raise exits.UsageError("--resume", f"{title} was {change}; {_REMEDY}")
+            raise exits.UsageError("--resume", f"{title} was {change}; {REMEDY}")
         for path in {**before, **after}:
             if before.get(path) != after.get(path):
                 problem = f"{title}: {path} was edited, but only pods and requests can change"
-                raise exits.UsageError("--resume", f"{problem}; {_REMEDY}")
-    for step, references in current.references.items():
-        for reference in references:
-            if reference not in saved.references.get(step, ()):
-                problem = f"step {step} now uses {reference}, which the run has no value for"
-                raise exits.UsageError("--resume", f"{problem}; {_REMEDY}")
+                raise exits.UsageError("--resume", f"{problem}; {REMEDY}")
 
 
 def job_digest(plan: Plan, target: Target, stub: Stub | None) -> str:

@@ -15,7 +15,7 @@ from anvilmq_cli.context import Cli
 from anvilmq_cli.local import edits, wrapping
 from anvilmq_cli.local.plan import Plan
 from anvilmq_cli.local.reporting import StepPrinter
-from anvilmq_cli.local.saved_runs import Key, Record, SavedJob, SavedRuns
+from anvilmq_cli.local.saved_runs import MAX_AGE_MS, MAX_RUNS, Key, Record, SavedJob, SavedRuns
 
 if TYPE_CHECKING:
     from anvilmq.local.engine.pods import Node
@@ -88,7 +88,7 @@ def save(cli: Cli, saved_runs: SavedRuns, record: Record, broker: Broker) -> boo
     """Save a run in place of the earlier ones with its key, or warn. Return whether it is saved."""
     try:
         saved_runs.save(record, broker.save, cli.now_ms())
-        saved_runs.discard(record.key, except_id=record.store_id)
+        saved_runs.supersede(record.key, except_id=record.store_id)
     except OSError as error:
         problem = f"the run cannot be saved in {saved_runs.directory} ({error.strerror or error})"
         wrapping.warn(cli.terminal, f"{problem}, so --resume cannot continue from here")
@@ -96,24 +96,37 @@ def save(cli: Cli, saved_runs: SavedRuns, record: Record, broker: Broker) -> boo
     return True
 
 
-async def tidy(cli: Cli, saved_runs: SavedRuns, node: Node | None, completed: Key | None) -> None:
-    """Discard the old runs, and those that a `completed` run supersedes, with their volumes."""
+async def tidy(
+    cli: Cli, saved_runs: SavedRuns, node: Node | None, completed: Record | None
+) -> None:
+    """Discard the run that has `completed`, if any, and the old runs with their volumes."""
     # Whatever cannot be removed now is left for the next command.
     with contextlib.suppress(OSError):
         if completed is not None:
-            saved_runs.discard(completed, except_id=None)
+            saved_runs.discard(completed)
+            saved_runs.supersede(completed.key, except_id=completed.store_id)
         saved_runs.prune(cli.now_ms())
         if node is not None:
             from anvilmq.local.engine import stores
 
             for store_id in list(saved_runs.discarded(node.engine.identity)):
+                names = await stores.list_volumes(node.engine, store_id)
                 if await stores.remove_volumes(node.engine, store_id):
                     saved_runs.forget(store_id)
+                    for name in names:
+                        wrapping.note(cli.terminal, f"removed the old workspace {name}")
 
 
 def print_volumes(cli: Cli, node: Node, names: list[str]) -> None:
-    """Name the volumes that stay, with the command that removes each."""
+    """Name the volumes that stay, and say for how long and how to remove them."""
+    if not names:
+        return
     program = "podman" if node.engine.is_podman else "docker"
     for name in names:
         cli.terminal.error(wrapping.fit(cli.terminal, f"kept the workspace in the volume {name}"))
-        cli.terminal.note(f"to remove it now:\n  {program} volume rm {name}")
+    days = MAX_AGE_MS // 86_400_000
+    subject = "it is" if len(names) == 1 else "they are"
+    limits = f"{subject} kept for {days} days, or until {MAX_RUNS} other runs have failed"
+    wrapping.note(cli.terminal, f"{limits}; to remove sooner:")
+    for name in names:
+        cli.terminal.note(f"  {program} volume rm {name}")

@@ -42,8 +42,8 @@ def check_options(cli: Cli, record: Record, request: Request, flags: LocalFlags)
 
 async def reset(
     cli: Cli, admin: Admin, plan: Plan, record: Record, from_steps: Sequence[str]
-) -> set[str]:
-    """Retry a saved run, and return the IDs of the completed jobs that it keeps.
+) -> dict[str, str]:
+    """Retry a saved run, and return the IDs of the completed jobs that it keeps, by their paths.
 
     No worker may be running yet. Raises UsageError.
     """
@@ -57,10 +57,16 @@ async def reset(
     except errors.FailedPrecondition as error:
         raise exits.UsageError("--resume", error.message) from None
     jobs = await _list_jobs(admin, root)
-    kept = {job.job_id for job in jobs.values() if job.state == types_pb2.JOB_STATE_COMPLETED}
-    completed = [saved for job_id, saved in record.jobs.items() if job_id in kept]
+    kept = {
+        path: job.job_id for path, job in jobs.items() if job.state == types_pb2.JOB_STATE_COMPLETED
+    }
+    kept_ids = set(kept.values())
+    completed = [saved for job_id, saved in record.jobs.items() if job_id in kept_ids]
     _check_stubs(plan, completed)
-    paths = _distinct_paths(completed)
+    repeated = _distinct_paths(
+        saved for job_id, saved in record.jobs.items() if job_id not in kept_ids
+    )
+    paths = [f"part of {path}" if path in repeated else path for path in _distinct_paths(completed)]
     if paths:
         wrapping.note(cli.terminal, f"resuming after {retry_plans.list_names(paths)}")
     else:

@@ -72,7 +72,8 @@ class Record(msgspec.Struct, kw_only=True):
         fixtures: The digest of each file that --workspace has copied, by the hash of its name.
         engine: The identity of the engine that has the `volumes`.
         root_volume: The workspace of the whole run. `image` is that of a pod which mounted it.
-        database: The name of the database's file.
+        database: The name of the database's file. It is empty once a later run has superseded
+            this one, of which only the volumes remain.
     """
 
     key: Key
@@ -101,13 +102,13 @@ class SavedRuns(contextlib.ExitStack):
 
     def take(self, key: Key) -> Record:
         """Lock and return the latest run with this key. Raises UsageError."""
-        records = self._records()
+        records = [record for record in self._records() if record.database]
         latest = next((record for record in records if record.key == key), None)
         if latest is None:
             raise exits.UsageError("--resume", _explain_missing(key, records))
         # Read the record again, because another command may have changed it before the lock.
         locked = self._read(latest.store_id) if self._lock(latest.store_id) else None
-        if locked is None:
+        if locked is None or not locked.database:
             raise exits.UsageError("--resume", "another command is using this run; wait for it")
         return locked
 
@@ -132,7 +133,6 @@ class SavedRuns(contextlib.ExitStack):
         self._lock(record.store_id)
         # The database gets a new name, so that replacing the record switches both at once.
         database = directory / f"{secrets.token_hex(4)}.db"
-        temporary = directory / "run.tmp"
         try:
             database.touch(mode=0o600)
             write_database(database)
@@ -140,26 +140,30 @@ class SavedRuns(contextlib.ExitStack):
                 raise OSError(f"its jobs take more than {MAX_DATABASE_BYTES >> 20} MiB")
             record.database = database.name
             record.saved_at_ms = now_ms
-            temporary.touch(mode=0o600)
-            temporary.write_bytes(msgspec.json.encode(record))
-            temporary.replace(directory / _RECORD)
+            self._write(record)
         except OSError:
             database.unlink(missing_ok=True)
             raise
-        for other in set(directory.glob("*.db")) - {database}:
-            other.unlink()
+        self._remove_other_databases(record)
 
-    def discard(self, key: Key, *, except_id: str | None) -> None:
-        """Discard the runs with this key, apart from one. Raises OSError."""
+    def supersede(self, key: Key, *, except_id: str) -> None:
+        """Keep only the volumes of the other runs with this key. Raises OSError."""
         for record in self._records():
-            if record.key == key and record.store_id != except_id:
-                self._discard(record)
+            if record.key != key or record.store_id == except_id or not record.database:
+                continue
+            if not record.volumes:
+                self.discard(record)
+            elif self._lock(record.store_id):
+                record.database = ""
+                self._write(record)
+                self._remove_other_databases(record)
 
     def prune(self, now_ms: int) -> None:
         """Discard the runs that exceed the limits, and the remains of others. Raises OSError."""
-        for position, record in enumerate(self._records()):
+        resumable_first = sorted(self._records(), key=lambda record: not record.database)
+        for position, record in enumerate(resumable_first):
             if position >= MAX_RUNS or record.saved_at_ms + MAX_AGE_MS < now_ms:
-                self._discard(record)
+                self.discard(record)
         markers = sorted(self.directory.glob(f"*/{_MARKER}"), key=os.path.getmtime, reverse=True)
         marked = {marker.parent.name for marker in markers[:_MAX_MARKERS]}
         for store_id in set(self._store_ids()) - marked:
@@ -177,9 +181,10 @@ class SavedRuns(contextlib.ExitStack):
         """Remove a run's directory."""
         shutil.rmtree(self.directory / store_id, ignore_errors=True)
 
-    def _discard(self, record: Record) -> None:
+    def discard(self, record: Record) -> None:
+        """Remove a run's files, and mark its volumes for removal. Raises OSError."""
         if not self._lock(record.store_id):
-            return  # Another command is resuming it.
+            return  # Another command is resuming it, or it was never saved.
         directory = self.directory / record.store_id
         if not record.engine:
             self.forget(record.store_id)
@@ -187,6 +192,18 @@ class SavedRuns(contextlib.ExitStack):
         for path in list(directory.iterdir()):
             path.unlink()
         (directory / _MARKER).write_text(record.engine)
+
+    def _write(self, record: Record) -> None:
+        directory = self.directory / record.store_id
+        temporary = directory / "run.tmp"
+        temporary.touch(mode=0o600)
+        temporary.write_bytes(msgspec.json.encode(record))
+        temporary.replace(directory / _RECORD)
+
+    def _remove_other_databases(self, record: Record) -> None:
+        for database in (self.directory / record.store_id).glob("*.db"):
+            if database.name != record.database:
+                database.unlink()
 
     def _store_ids(self) -> list[str]:
         return [path.name for path in self.directory.glob("*")]

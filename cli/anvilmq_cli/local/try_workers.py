@@ -11,7 +11,7 @@ from anvilmq.app import Anvil
 from anvilmq.local import in_process, routing, settings
 from anvilmq.local.app_steps import HandlerReporter
 from anvilmq.local.bundle import Bundle
-from anvilmq.local.runner import Containers, Runner
+from anvilmq.local.runner import AddedValues, Containers, Runner
 from anvilmq.manifests.resources import QUEUE
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
@@ -97,6 +97,8 @@ async def running(
     app: Anvil | None,
     containers: Containers | None,
     printer: StepPrinter,
+    *,
+    added_values: AddedValues,
 ) -> AsyncIterator[None]:
     """Run the workers of a local run during the block.
 
@@ -114,6 +116,7 @@ async def running(
         printer,
         containers,
         allows_retries=not plan.flags["no_retry"],
+        added_values=added_values,
     )
     handlers = routing.runner_jobs(plan.handlers, plan.worker_steps, app)
     parallel = plan.flags["parallel"]

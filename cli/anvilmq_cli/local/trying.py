@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from anvilmq.local import applying, in_process, steps
+from anvilmq.local.runner import AddedValues
 from anvilmq.tooling import flow_steps
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
@@ -14,6 +15,7 @@ from anvilmq_cli.local import (
     keeping,
     outcome,
     resuming,
+    run_values,
     selection,
     session,
     starting,
@@ -61,20 +63,22 @@ class _Command:
         self._entry = selection.choose(bundle, request.name)
         reachable = steps.reachable(bundle, self._entry)
         # The outline comes first, because the options below edit the manifests in place.
-        outline = edits.outline(bundle, self._entry, reachable)
+        self._outline = edits.outline(bundle, self._entry, reachable)
         self._parameters_json = starting.apply_parameters(cli, bundle, self._entry, request)
         key = keeping.key_of(self._entry, self._parameters_json)
         if request.resume:
             self._record = saved_runs.take(key)
-            edits.check(self._record.outline, outline)
+            edits.check(self._record.outline, self._outline)
             flags = resuming.check_options(cli, self._record, request, flags)
         else:
             self._record = Record(
-                key=key, outline=outline, at_ms=request.at_ms, no_retry=flags["no_retry"]
+                key=key, outline=self._outline, at_ms=request.at_ms, no_retry=flags["no_retry"]
             )
         keeping.extend_workspaces(bundle)
         self._plan = plans.build(bundle, reachable, flags)
         self._approver = Approver(cli.terminal, reachable, request.approved, request.rejected)
+        if not request.resume:
+            self._approver.check_can_decide()
         self._app = try_workers.load_app(cli, request.app)
         try_workers.check(self._plan, self._app)
         try_workers.lengthen_leases(bundle)
@@ -82,6 +86,7 @@ class _Command:
         self._printer = StepPrinter(cli, self._plan)
         self._interrupts = following.Interrupts()
         self._kept_jobs: set[str] = set()
+        self._added_values: AddedValues = {}
 
     async def run(self) -> int:
         """Start or resume the run, and return the exit code."""
@@ -117,8 +122,11 @@ class _Command:
         await applying.apply_definitions(broker.admin, plan.bundle, only=self._entry)
         start_request = None
         if request.resume:
-            self._kept_jobs = await resuming.reset(
-                cli, broker.admin, plan, self._record, request.from_steps
+            kept = await resuming.reset(cli, broker.admin, plan, self._record, request.from_steps)
+            self._kept_jobs = set(kept.values())
+            self._approver.check_can_decide(completed_paths=kept)
+            self._added_values = await run_values.for_new_references(
+                broker.admin, self._record, self._outline
             )
         else:
             start_request = await starting.prepare(
@@ -137,7 +145,9 @@ class _Command:
         """Run the workers until the run has ended."""
         cli = self._cli
         record = self._record
-        async with try_workers.running(cli, self._plan, broker, self._app, node, self._printer):
+        async with try_workers.running(
+            cli, self._plan, broker, self._app, node, self._printer, added_values=self._added_values
+        ):
             if start_request is not None:
                 record.job_id = await starting.start(broker.admin, start_request)
             logs = OtherLogs(cli, broker.admin, record.job_id, self._printer)
@@ -175,8 +185,8 @@ class _Command:
             is_saved = await self._keep(broker, node, keeps_all=not is_exported)
         elif has_completed and node is not None:
             await keeping.remove_volumes(node, self._record)
-        superseded = self._record.key if has_completed and not is_needed else None
-        await keeping.tidy(self._cli, self._saved_runs, node, superseded)
+        completed = self._record if has_completed and not is_needed else None
+        await keeping.tidy(self._cli, self._saved_runs, node, completed)
         if job is None or is_interrupted:
             return exits.INTERRUPTED
         if has_completed:

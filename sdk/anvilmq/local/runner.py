@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import functools
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
 from anvilmq.app import Anvil
@@ -18,6 +18,7 @@ from anvilmq.local.pod_output import PodOutput
 from anvilmq.local.simulation import Simulator
 from anvilmq.local.steps import DefinedHandler
 from anvilmq.local.stubs import Stubs
+from anvilmq.manifests import pod_references
 from anvilmq.manifests.resources import FLOW_TEMPLATE, Malformed
 from anvilmq.outcomes import HandlerFailed
 from anvilmq.pods import delivery, workspace, workspace_records, workspace_scope
@@ -33,6 +34,9 @@ from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
 
 _POD_SUFFIX: Final = "local"
 """Takes the place of the five random characters at the end of a pod's name."""
+
+AddedValues = Mapping[str, Mapping[str, object]]
+"""Values for references that the broker has not resolved, by job name and then by reference."""
 
 
 class Workspace(NamedTuple):
@@ -87,6 +91,7 @@ class Runner:
         is_test: Whether this runs in a test, which sends no real HTTP requests and so needs a stub
             for each.
         allows_retries: If false, every failure is final, even if the job has attempts left.
+        added_values: The values of the references that were added to the pods of a resumed run.
     """
 
     def __init__(
@@ -100,6 +105,7 @@ class Runner:
         *,
         is_test: bool = False,
         allows_retries: bool = True,
+        added_values: AddedValues | None = None,
     ) -> None:
         self._app = app
         self._bundle = bundle
@@ -109,6 +115,7 @@ class Runner:
         self._containers = containers
         self._is_test = is_test
         self._allows_retries = allows_retries
+        self._added_values = added_values or {}
         self._simulator = Simulator(bundle, clock, listener, is_test=is_test)
 
     async def run(self, defined: DefinedHandler | None, job: Job, payload: bytes) -> object:
@@ -183,7 +190,7 @@ class Runner:
         deadline.resume(stored)  # An earlier attempt may already have started the countdown.
         try:
             timeout_s = deadline.pod_timeout_s()
-            pod = _render(attempt, defined, stored, notes, timeout_s)
+            pod = _render(self._with_added_values(attempt), defined, stored, notes, timeout_s)
             echo = functools.partial(self._listener.logged, attempt.path, level="info")
             output = PodOutput(pod, job, notes, LogWriter(silent_job), echo)
             volume = await self._attach_workspace(attempt, defined.handler, output.pod)
@@ -202,6 +209,15 @@ class Runner:
                 # `final_error` makes the error permanent if no retry can start before the deadline.
                 raise deadline.final_error(error, stored.policy.backoff) from None
             raise
+
+    def _with_added_values(self, attempt: Attempt) -> Attempt:
+        """Return the attempt with the values of its pod's new references in its payload."""
+        added = self._added_values.get(attempt.job.name)
+        if added is None:
+            return attempt
+        data, resolved = pod_references.detach(attempt.payload.decode())
+        payload = pod_references.attach(data.encode(), {**(resolved or {}), **added})
+        return attempt._replace(payload=payload)
 
     async def _attach_workspace(
         self, attempt: Attempt, handler: Handler, pod: dict[str, Any]

@@ -285,7 +285,7 @@ def rejection_remedy(pod: Any, rejection: str) -> str:
     return ""
 
 
-def attach(data: bytes, values: Mapping[str, str]) -> bytes:
+def attach(data: bytes, values: Mapping[str, object]) -> bytes:
     """Add the reserved object to a step's data, and keep every other byte.
 
     The data must be empty or a JSON object.

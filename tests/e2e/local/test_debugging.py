@@ -1,5 +1,6 @@
 """Resumes runs, exchanges files with their workspaces, and opens shells, on real containers."""
 
+import json
 import os
 import pty
 import re
@@ -56,14 +57,21 @@ def test_edited_third_step_continues_with_the_earlier_files(laptop):
     assert list((laptop.directory / "state/anvilmq/runs").iterdir()) == []
 
 
-def test_new_failure_replaces_the_saved_workspace_and_a_removed_one_is_refused(laptop):
+def test_workspace_is_kept_for_the_stated_time_and_a_removed_one_is_refused(laptop):
     write(laptop.directory, template(step("a", "seq 3000; exit 1"), workspace=WORKSPACE))
     first = laptop.run("try", "pipeline.yaml", code=1)
     assert re.findall(r"(?m)^a \| (\d+)$", first.err) == [str(number) for number in range(1, 3_001)]
+    assert "it is kept for 7 days, or until 10 other runs have failed" in first.err
+    (record_file,) = laptop.directory.glob("state/anvilmq/runs/*/run.json")
     second = laptop.run("try", "pipeline.yaml", code=1)
-    assert kept_volume(first) not in laptop.engine("volume", "ls", "--quiet")
+    assert kept_volume(first) in laptop.engine("volume", "ls", "--quiet")
     laptop.engine("volume", "rm", kept_volume(second))
     assert "does not have the run's workspace" in laptop.run("try", "pipeline.yaml", "--resume", code=2).err
+
+    record_file.write_text(json.dumps(json.loads(record_file.read_text()) | {"saved_at_ms": 0}))
+    write(laptop.directory, template(step("a")))
+    assert f"removed the old workspace {kept_volume(first)}" in laptop.run("try", "pipeline.yaml").err
+    assert kept_volume(first) not in laptop.engine("volume", "ls", "--quiet")
 
 
 @pytest.mark.thorough

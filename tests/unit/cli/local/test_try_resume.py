@@ -6,6 +6,7 @@ import stat
 
 import pytest
 
+from anvilmq_cli import exits
 from anvilmq_cli.local import saved_runs
 from anvilmq_cli.local.reporting import OtherLogs
 from tests.support.manifests import env, resource, secret, step, template
@@ -102,6 +103,12 @@ def test_from_selects_steps_inside_a_loop(run, server, options, expected):
     assert sorted(body["at"] for body in server.bodies[:-1]) == expected
 
 
+def test_loop_with_items_left_is_not_reported_as_done(run, server):
+    manifests = [template(server.step("a"), server.step("load", forEach=[1, 2], dependsOn=["a"]))]
+    run(manifests, "--fail", "load.1", "--no-retry")
+    assert "resuming after a, part of load\n" in resume(run, server, manifests)[1]
+
+
 def test_from_replaces_a_result_that_a_later_step_could_not_use(run, server):
     reader = server.step("b", job={"data": {"rows": "$(steps.a.result.rows)"}})
     manifests = [template(server.step("a"), reader, **{"finally": [server.step("tidy")]})]
@@ -130,8 +137,10 @@ def test_removed_stub_of_a_completed_step_is_refused_with_remedies_that_work(run
         (lambda spec: spec["steps"][1]["job"].update(data={"x": 1}), "spec.steps[b].job.data was edited"),
         (lambda spec: spec.update(timeoutSeconds=60), "spec.timeoutSeconds was edited"),
         (
-            lambda spec: spec["steps"].__setitem__(1, step("b", main={"env": env(DAY="$(run.date)")}, dependsOn=["a"])),
-            "step pipeline/b now uses $(run.date), which the run has no value for",
+            lambda spec: spec["steps"].__setitem__(
+                1, step("b", main={"env": env(ROWS="$(steps.a.result)")}, dependsOn=["a"])
+            ),
+            "step pipeline/b now uses $(steps.a.result), which the run has no value for",
         ),
     ],
 )
@@ -147,6 +156,104 @@ def test_other_edit_is_refused_and_the_run_stays_saved(run, edit, message):
     assert message in err
     assert err.endswith("; undo that edit, or remove --resume to start a new run\n")
     assert run([pipeline()], "--stub", "*=null", "--resume")[0] == 0
+
+
+def shown_variables(err):
+    """Return the variables that start with X in the output of --show-pods."""
+    return dict(re.findall(r"- name: (X\w*)\n.*value: (.*)", err))
+
+
+@pytest.mark.parametrize("original", [{}, {"XDAY": "$(params.day)"}])
+@pytest.mark.parametrize("job", [{}, {"data": {"rows": 1}}])
+def test_edited_pod_can_start_to_use_the_parameters_and_the_time(run, original, job):
+    def manifests(variables):
+        params = [{"name": "day"}, {"name": "shop", "type": "Object", "default": {"ids": [7, 8]}}]
+        flow = {"templateRef": {"name": "pipeline"}, "params": {"day": "day $(run.date)"}}
+        return [
+            resource("JobScheduler", "nightly", schedule="@daily", timeZone="America/New_York", flow=flow),
+            template(step("a", main={"env": env(**variables)}, job=job), params=params),
+        ]
+
+    edited = {
+        "XDAY": "$(params.day)",
+        "XSHOP": "shop $(params.shop.ids.1)",
+        "XTIME": "at $(run.time) on $(run.date)",
+        "XDATA": "rows $(data.rows)" if job else "rows 1",
+    }
+    run(manifests(original), "--fail", "a", "--no-retry", "--at", "2020-01-31T02:00:00Z")
+    code, _, err = run(manifests(edited), "--stub", "a=null", "--resume", "--show-pods")
+    assert code == 0, err
+    assert shown_variables(err) == {
+        "XDAY": "day 2020-01-30",
+        "XSHOP": "shop 8",
+        "XTIME": "at 2020-01-31T02:00:00.000Z on 2020-01-30",
+        "XDATA": "rows 1",
+    }
+
+
+@pytest.mark.parametrize("reference", ["$(params.day)", "$(run.id)"])
+def test_nested_pod_never_gets_a_value_of_the_outer_template(run, reference):
+    def manifests(**variables):
+        call = {"name": "call", "template": {"name": "inner", "params": {"day": "inner"}}}
+        return [
+            template(step("a", main={"env": env(**variables)}), name="inner", params=[{"name": "day"}]),
+            template(call, params=[{"name": "day", "default": "outer"}]),
+        ]
+
+    run(manifests(), "--fail", "call.a", "--no-retry")
+    code, _, err = run(manifests(X=reference), "--stub", "*=null", "--resume")
+    assert code == 2
+    assert f"step inner/a now uses {reference}, which the run has no value for" in err
+
+
+def test_new_reference_to_a_field_that_the_parameter_lacks_is_refused(run):
+    def manifests(**variables):
+        params = [{"name": "shop", "type": "Object", "default": {"ids": [7]}}]
+        return [template(step("a", main={"env": env(**variables)}), params=params)]
+
+    run(manifests(), "--fail", "a", "--no-retry")
+    code, _, err = run(manifests(X="$(params.shop.ids.1)"), "--stub", "a=null", "--resume")
+    assert code == 2
+    assert "now uses $(params.shop.ids.1), which the run has no value for" in err
+
+
+def test_decided_approval_needs_an_option_only_if_it_is_repeated(run, server):
+    def manifests(path):
+        gate = {"name": "gate", "dependsOn": ["a"], "signal": {}}
+        return [template(server.step("a"), gate, server.step("b", path, dependsOn=["gate"]))]
+
+    run(manifests("broken"), "--approve", "gate")
+    paths, err = resume(run, server, manifests("fixed"), "--from", "a", code=2)
+    assert paths == []
+    assert "add --approve gate or --reject gate" in err
+    assert resume(run, server, manifests("fixed"))[0] == ["fixed"]
+
+
+def test_superseded_workspace_stays_until_a_limit_and_never_displaces_a_resumable_run(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(saved_runs, "MAX_RUNS", 3)
+
+    def fail(resource_name, store_id, now_ms):
+        key = saved_runs.Key("/", resource_name, "{}")
+        outline = saved_runs.Outline({}, {})
+        record = saved_runs.Record(
+            key=key, outline=outline, at_ms=None, no_retry=False, store_id=store_id, engine="engine", volumes=["files"]
+        )
+        with saved_runs.SavedRuns() as runs:
+            runs.save(record, lambda path: None, now_ms)
+            runs.supersede(key, except_id=store_id)
+            runs.prune(now_ms)
+            return list(runs.discarded("engine"))
+
+    assert fail("other", "other", 1) == []
+    assert fail("import", "first", 2) == []
+    assert fail("import", "second", 3) == []
+    assert fail("import", "third", 4) == ["first"]
+    with saved_runs.SavedRuns() as runs:
+        key = saved_runs.Key("/", "import", "{}")
+        runs.discard(runs.take(key))
+        with pytest.raises(exits.UsageError, match="no failed run of import is saved"):
+            runs.take(key)
 
 
 def test_run_is_selected_by_its_directory_its_name_and_its_parameters(run, server, tmp_path, monkeypatch):
