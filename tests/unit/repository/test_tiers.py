@@ -33,7 +33,7 @@ def expand(command):
     """Return the shell commands that a command runs, without running them."""
     if not MAKE_COMMAND.match(command):
         return [command]
-    environment = thorough.environment() | {"MAKEFLAGS": "--dry-run"}
+    environment = thorough.environment() | {"MAKEFLAGS": "--dry-run --no-print-directory"}
     output = subprocess.check_output(["bash", "-c", command], cwd=ROOT, env=environment, text=True)
     return output.replace("\\\n", " ").splitlines()
 
