@@ -27,6 +27,7 @@ simulation:
   run:
     - make simulation
     - make simulation ARGS="--pairs --seeds 1000"
+    - ANVILMQ_TEST_RESTART_SEEDS=500 make unit ARGS=tests/simulation/test_restart_histories.py
 
 soak:
   tests: Exact delivery and resource use over 20 minutes
@@ -129,11 +130,12 @@ operator:
 
 deployments:
   tests: Schedules, flows, pools, backups and the tutorials with the deployed chart, on kind
-  needs: *cluster
+  needs: [the Git history, a rootful container engine, micromamba, Node.js]
   run:
     - >-
       $BIN/uv pip install --quiet --python=$BIN/python --python-version=3.13 --target=build/celery-packages
       celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
+    - npm ci --prefix clients/node --ignore-scripts --no-audit --no-fund && npm run build --prefix clients/node
     - $BIN/python -m tests.support.alertmanager
     - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/test_*.py)"
 

@@ -35,6 +35,9 @@ or `1h30m`. Sizes are in bytes unless they have a unit, such as `64KiB` or `1MiB
 To catch typos, the broker rejects unknown variables that start with `ANVILMQ_` and suggests the closest match. It
 ignores the variables that Kubernetes sets for Services, and those that the SDK and the CLI use:
 {others}.
+
+A variable with the prefix `OPTIONAL_`, such as `OPTIONAL_ANVILMQ_RESTART_GRACE`, applies unless the setting's own variable
+or flag is set. A broker that lacks the setting ignores it, so the operator uses this form for brokers of any version.
 """
 SETTINGS_FOOT: Final = f"""
 ### Default number of gateways

@@ -289,6 +289,7 @@ class BrokerSpec(msgspec.Struct, frozen=True, rename="camel"):
     storage: Storage = Storage()
     backup: Backup | None = None
     durability: Literal["Full", "Relaxed"] = "Full"
+    restart_grace_seconds: int | None = None
     resources: dict[str, Any] | None = None
     tls: Tls = Tls()
     auth: Auth = Auth()
@@ -353,6 +354,7 @@ def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: st
 DEFAULT_SIZE: Final = "10Gi"
 DEFAULT_ACCESS_MODE: Final = "ReadWriteOnce"
 DEFAULT_GRACE_S: Final = 60
+DEFAULT_RESTART_GRACE_S: Final = 300
 DEFAULT_RESOURCES: Final[dict[str, Any]] = {"requests": {"cpu": "100m", "memory": "128Mi"}}
 """Without requests, the broker would be the first pod to be evicted."""
 

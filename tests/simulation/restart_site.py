@@ -53,7 +53,7 @@ class Start:
 
     @property
     def is_held(self):
-        """Whether the handler is running, and has not been told to stop."""
+        """Whether the handler is running, and has not been interrupted."""
         return not self.has_ended and self.job.cause is None
 
 

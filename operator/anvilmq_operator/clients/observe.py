@@ -66,7 +66,12 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
     warning = await _pending_warning(kube, migration_pod) or warning
     tls = await kube.find("Secret", namespace, n.TLS) if spec.tls.enabled else None
     log = await _migration_log(kube, migration_pod)
-    return Observed(resource, objects, claim, pod, tls, warning, replicas, log, spec.common_labels)
+    orphan = None
+    if stateful_set is None and deployment is None and claim is not None:
+        orphan = await kube.find("Pod", namespace, n.POD)
+    return Observed(
+        resource, objects, claim, pod, tls, warning, replicas, log, spec.common_labels, orphan
+    )
 
 
 async def _objects(

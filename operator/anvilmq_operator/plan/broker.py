@@ -64,6 +64,8 @@ class Observed(msgspec.Struct, frozen=True):
     """The broker pods that have not exited. They are listed only if `spec.storage.postgres` is set."""
     migration_log: str = ""
     common_labels: dict[str, str] = msgspec.field(default_factory=dict)
+    orphan: Manifest | None = None
+    """The broker's pod while its StatefulSet is being recreated, as for a larger volume."""
 
     @property
     def stateful_set(self) -> Manifest | None:
@@ -230,7 +232,9 @@ def on_volume(
     if replacement := replace_unbound_claim(observed, broker):
         return replacement
     volume = volume_of(observed, broker, expansion_rejected=expansion_rejected)
-    stateful_set = statefulset.stateful_set(observed.names, broker, volume)
+    stateful_set = statefulset.stateful_set(
+        observed.names, broker, volume, with_new_defaults=_takes_new_defaults(observed, broker)
+    )
     common = rendering.common(observed.names, broker, tokens, observed.ca)
     extras = dashboard.objects(observed.names, broker, observed.ca)
     actions = apply_changed(common, observed)
@@ -437,6 +441,27 @@ def _volume_owner(names: n.Names) -> Manifest:
 
 def _uids(owners: list[Manifest]) -> set[str]:
     return {item.get("uid", "") for item in owners}
+
+
+def _takes_new_defaults(observed: Observed, broker: EffectiveBroker) -> bool:
+    """Return False for a broker that an earlier operator started, until it restarts for a new image.
+
+    Adding a variable would otherwise restart every broker at once, outside the turns of an upgrade.
+    """
+    if (live := observed.stateful_set) is not None:
+        pod_spec = live["spec"]["template"]["spec"]
+        live_image = (live["metadata"].get("annotations") or {}).get(n.IMAGE)
+    elif observed.orphan is not None:
+        pod_spec = observed.orphan["spec"]
+        live_image = pod_spec["containers"][0]["image"]
+    else:
+        return True
+    variables = {
+        variable["name"]
+        for container in pod_spec["containers"]
+        for variable in container.get("env") or ()
+    }
+    return live_image != broker.image or statefulset.RESTART_GRACE_VARIABLE in variables
 
 
 def _stateful_set(manifest: Manifest, observed: Observed) -> list[Action]:

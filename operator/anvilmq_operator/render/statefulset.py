@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
-from anvilmq_operator.model import EffectiveBroker
+from anvilmq.pods import parts
+from anvilmq_operator.model import DEFAULT_RESTART_GRACE_S, EffectiveBroker
 from anvilmq_operator.render import broker_pod
 from anvilmq_operator.render import names as n
+
+RESTART_GRACE_VARIABLE: Final = "OPTIONAL_ANVILMQ_RESTART_GRACE"
+"""The prefix keeps an older broker from rejecting the variable as unknown."""
 
 
 class Volume(msgspec.Struct, frozen=True):
@@ -20,8 +24,20 @@ class Volume(msgspec.Struct, frozen=True):
     labels: dict[str, str] = msgspec.field(default_factory=dict)
 
 
-def stateful_set(names: n.Names, broker: EffectiveBroker, volume: Volume) -> dict[str, Any]:
-    """Render the StatefulSet. Parallel pod management stops an unready pod from blocking its replacement."""
+def stateful_set(
+    names: n.Names, broker: EffectiveBroker, volume: Volume, *, with_new_defaults: bool = True
+) -> dict[str, Any]:
+    """Render the StatefulSet. Parallel pod management stops an unready pod from blocking its replacement.
+
+    Without `with_new_defaults`, an unset restart grace period is left out, as earlier operators did.
+    """
+    template = broker_pod.template(names, broker)
+    restart_grace_s = broker.spec.restart_grace_seconds
+    if restart_grace_s is None and with_new_defaults:
+        restart_grace_s = DEFAULT_RESTART_GRACE_S
+    if restart_grace_s is not None:
+        (container,) = template["spec"]["containers"]
+        container["env"] += parts.env({RESTART_GRACE_VARIABLE: f"{restart_grace_s}s"})
     return {
         "apiVersion": "apps/v1",
         "kind": "StatefulSet",
@@ -38,7 +54,7 @@ def stateful_set(names: n.Names, broker: EffectiveBroker, volume: Volume) -> dic
                 "whenScaled": "Retain",
             },
             "selector": {"matchLabels": dict(n.SELECTOR)},
-            "template": broker_pod.template(names, broker),
+            "template": template,
             "volumeClaimTemplates": [claim_template(volume)],
         },
     }

@@ -194,3 +194,20 @@ def test_version_flag_prints_the_installed_version(capsys):
     with pytest.raises(SystemExit, match="0"):
         app_settings.parser().parse_args(["--version"])
     assert capsys.readouterr().out == f"anvilmq-broker {metadata.version('anvilmq')}\n"
+
+
+def test_restart_grace_is_off_unless_it_is_set() -> None:
+    assert read().restart_grace == 0
+    assert read(RESTART_GRACE="5m").restart_grace == 300_000
+
+
+def test_restart_grace_is_limited_and_needs_a_volume() -> None:
+    assert "it must be a duration from 0 to 1h" in problems(RESTART_GRACE="61m")
+    on_postgres = problems(RESTART_GRACE="5m", STORE="postgres", POSTGRES_URL="postgresql://db/jobs")
+    assert "ANVILMQ_RESTART_GRACE requires ANVILMQ_STORE=libsql" in on_postgres
+
+
+def test_optional_variable_is_a_default_that_is_ignored_if_unknown() -> None:
+    optional = {"OPTIONAL_ANVILMQ_GRACE": "7s", "OPTIONAL_ANVILMQ_FROM_A_LATER_RELEASE": "1"}
+    assert app_settings.read([], OPEN | optional).grace == 7_000
+    assert app_settings.read([], OPEN | optional | {"ANVILMQ_GRACE": "9s"}).grace == 9_000

@@ -138,6 +138,11 @@ spec:
               fieldPath: .backup
               message: backup applies only to a volume; remove it, and use PostgreSQL's own backups
             - rule: >-
+                self.?restartGraceSeconds.orValue(0) == 0 || !self.?storage.?postgres.hasValue() ||
+                self.storage.postgres.?migrateToVolume.orValue(false)
+              fieldPath: .restartGraceSeconds
+              message: restartGraceSeconds applies only to a volume; remove it, and set replicas to 2 or more instead
+            - rule: >-
                 !self.?dashboard.?enabled.orValue(false) || self.?auth.?mode.orValue('Token') == 'Token' ||
                 self.dashboard.?allowAnonymous.orValue(false)
               fieldPath: .dashboard
@@ -399,6 +404,16 @@ spec:
                   Controls when writes reach the disk. Full flushes each write to disk before acknowledging it. Relaxed
                   flushes shortly afterwards, so a power failure can lose the most recent writes. Defaults to Full.
                 enum: [Full, Relaxed]
+              restartGraceSeconds:
+                type: integer
+                format: int32
+                description: >-
+                  How long workers keep their running jobs while the broker restarts as planned, for example during a
+                  node drain. If a worker dies in the meantime, its jobs wait this long after the restart. Use 0 to
+                  disable it. Changing it restarts the broker. Brokers older than 0.8 ignore it. Defaults to 300 on a
+                  volume, and is not available on PostgreSQL.
+                minimum: 0
+                maximum: 3600
               resources:
                 type: object
                 description: >-

@@ -68,6 +68,8 @@ INVALID: dict[str, tuple[Object, str]] = {
     "a URL in env": (broker(env=[{"name": "ANVILMQ_POSTGRES_URL", "value": "x"}]), "spec.env"),
     "both migrations": (broker(storage=postgres(migrateFromVolume=True, migrateToVolume=True)), "set only one"),
     "backups of PostgreSQL": (broker(storage=postgres(), backup={"claimName": "anvilmq-backups"}), "own backups"),
+    "a restart grace period on PostgreSQL": (broker(storage=postgres(), restartGraceSeconds=60), "only to a volume"),
+    "a restart grace period of two hours": (broker(restartGraceSeconds=7_200), "less than or equal to 3600"),
     "a dashboard without tokens": (broker(auth={"mode": "None"}, dashboard={"enabled": True}), "set allowAnonymous"),
     "a host name as a trusted proxy": (broker(dashboard={"trustedProxies": ["proxy"]}), "trustedProxies[0]"),
     "a token header without a proxy": (broker(dashboard={"tokenHeader": "X-Token"}), "requires trustedProxies"),

@@ -527,6 +527,7 @@ async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(harnes
 async def test_broker_stays_ready_while_its_stateful_set_is_recreated(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     pod: dict[str, Any] = {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}}
+    pod["spec"] = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
     pod["status"] = {"conditions": [{"type": "Ready", "status": "True"}]}
     harness.api.put("Pod", pod)
     harness.api.put("PersistentVolumeClaim", make_claim())

@@ -237,6 +237,8 @@ spec:
           value: token
         - name: ANVILMQ_TOKENS_FILE
           value: /etc/anvilmq/admin/tokens.yaml
+        - name: OPTIONAL_ANVILMQ_RESTART_GRACE
+          value: 300s
         ports:
         - name: grpc
           containerPort: 50051

@@ -299,6 +299,8 @@ spec:
           value: /etc/anvilmq/tls/tls.key
         - name: ANVILMQ_MAX_FLOW_NODES
           value: '2000'
+        - name: OPTIONAL_ANVILMQ_RESTART_GRACE
+          value: 300s
         ports:
         - name: grpc
           containerPort: 50051

@@ -1,0 +1,129 @@
+"""Every kind of long job starts once across a graceful stop of the broker that outlasts its lease."""
+
+import os
+import signal
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from anvilmq import Anvil, errors
+from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
+from tests.e2e.node.commands import CLIENT, environment
+from tests.support import long_jobs
+from tests.support.broker_process import BrokerProcess
+from tests.support.long_jobs.journal import Journal
+from tests.support.rules import rule
+from tests.support.waiting import wait_until
+
+ANVILMQ = Path(sys.executable).with_name("anvilmq")
+LEASE_S = 6
+OUTAGE_S = int(os.environ.get("ANVILMQ_TEST_OUTAGE_SECONDS", LEASE_S + 1))
+
+
+@pytest.fixture
+def journal():
+    with Journal(("127.0.0.1", 0)) as server:
+        thread = threading.Thread(target=server.serve_forever)
+        thread.start()
+        yield server
+        for gate in list(server.gates.values()):
+            gate.set()
+        server.shutdown()
+        thread.join()
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with BrokerProcess(tmp_path, gateways=2, settings={"ANVILMQ_RESTART_GRACE": "5m"}) as process:
+        yield process
+
+
+@pytest.fixture
+def start_workers(broker, journal):
+    url = f"http://127.0.0.1:{journal.server_port}"
+    settings = {"JOURNAL_URL": url, "CLIENT_DIRECTORY": str(CLIENT), "PYTHONPATH": str(long_jobs.DIRECTORY)}
+    commands = long_jobs.worker_commands(sys.executable, ANVILMQ)
+    commands["http"] = [ANVILMQ, "worker", "http", "--queues=http", "--concurrency=4"]
+    commands["http"].append(f"{url}/run/http")
+
+    def start(*names):
+        for name in names or commands:
+            env = environment(ANVILMQ_URL=broker.url, **settings)
+            process = subprocess.Popen(commands[name], cwd=long_jobs.DIRECTORY, env=env, start_new_session=True)
+            stack.enter_context(process)
+            stack.callback(os.killpg, process.pid, signal.SIGKILL)
+
+    with ExitStack() as stack:
+        yield start
+
+
+def deliveries(app, handle):
+    return app.client.call(GetJobResponse, GetJobRequest(job_id=handle.id)).result().job.starts
+
+
+def jobs_with_a_period(broker):
+    (path,) = (broker.directory / "data/db").glob("*.db")
+    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
+        return {name for (name,) in database.execute("SELECT name FROM jobs JOIN restart_graces USING (token)")}
+
+
+@rule("1.24")
+@pytest.mark.timeout(600)
+def test_every_kind_of_job_starts_once(broker, journal, start_workers):
+    start_workers()
+    with Anvil(broker.url) as app:
+        handles = {
+            f"{kind} {gate}": long_jobs.add(app, kind, gate, lease=f"{LEASE_S}s")
+            for kind in long_jobs.KINDS
+            for gate in long_jobs.GATES
+        }
+        once = dict.fromkeys(handles, 1)
+        wait_until(lambda: dict(journal.starts), once, timeout=300)
+
+        assert broker.stop() == 0
+        journal.gates["during"].set()
+        time.sleep(OUTAGE_S)
+        broker.start()
+        for name, handle in handles.items():
+            if name.endswith("during"):
+                handle.result_sync(timeout="120s")
+        wait_until(lambda: "anvilmq_jobs_in_restart_grace 0" in broker.get("/metrics"))
+        journal.gates["after"].set()
+        for handle in handles.values():
+            handle.result_sync(timeout="120s")
+
+        assert journal.starts == once
+        assert {name: deliveries(app, handle) for name, handle in handles.items()} == once
+
+
+@rule("1.24")
+def test_node_worker_enforces_timeouts_and_gets_no_period_while_closing(broker, journal, start_workers):
+    start_workers("node")
+    with Anvil(broker.url) as app:
+        long_jobs.add(app, "node-closing", "after")
+        long_jobs.add(app, "node", "after")
+        wait_until(lambda: len(journal.starts), 2)
+        timed = long_jobs.add(app, "node-timed", "after", attempt_timeout="5s")
+        wait_until(lambda: "node-timed after" in journal.starts)
+
+        assert broker.stop() == 0
+        assert jobs_with_a_period(broker) == {"node", "node-timed"}
+        wait_until(lambda: "node-interrupt ATTEMPT_TIMEOUT" in journal.starts)
+        broker.start()
+        with pytest.raises(errors.JobFailed):
+            timed.result_sync(timeout="120s")
+        assert journal.starts["node-timed after"] == 1
+
+
+@rule("1.24")
+def test_broker_stops_without_a_period_if_its_engine_does_not_store_one(broker):
+    with broker.frozen("engine"):
+        broker.process.send_signal(signal.SIGTERM)
+        wait_until(lambda: "restart_grace_not_stored" in broker.tail())
+    assert broker.process.wait(60) == 0
