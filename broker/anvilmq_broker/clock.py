@@ -29,6 +29,11 @@ class SystemClock:
         return time.monotonic_ns() / 1_000_000
 
 
+def process_cpu_ms() -> float:
+    """Return the CPU time that this process has used, in milliseconds."""
+    return time.process_time_ns() / 1_000_000
+
+
 class BrokerTime:
     """Wall clock time that is protected from small backward steps.
 

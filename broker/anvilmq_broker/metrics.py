@@ -8,7 +8,7 @@ with prometheus-client.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Final
 
@@ -129,7 +129,7 @@ class Histogram:
 
 
 class QueueNames:
-    """Limits label cardinality. The first MAX_QUEUES queues keep their names, and the rest share `_other`."""
+    """Limits label cardinality. Up to MAX_QUEUES queues keep their names, and the rest share `_other`."""
 
     __slots__ = ("_names",)
 
@@ -138,6 +138,9 @@ class QueueNames:
 
     def __contains__(self, queue: str) -> bool:
         return queue in self._names
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
 
     def release(self, queue: str) -> bool:
         """Free a queue's label, and return whether it had one."""

@@ -35,7 +35,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
             settings.reflection,
             settings.keepalive,
         ),
-        identity=Identity.of_this_build(settings.namespace, settings.replica),
+        identity=Identity.of_this_build(settings.namespace, settings.replica, settings.gateways),
         limits=Limits(
             settings.max_payload_bytes,
             settings.max_flow_depth,

@@ -6,6 +6,7 @@ are two exceptions. A gateway that fails to restart is retried while the other g
 serving, and the engine is retried while its volume is full.
 
 On PostgreSQL, restarts that are caused by a failover or a database outage do not count as crashes.
+The broker exits if the database keeps rejecting its password, which may have been rotated.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ ENGINE_STOP_S: Final = 5.0
 """The part of the grace period that is reserved for stopping the engine after the gateways have drained."""
 PREPARE_RESTART_S: Final = 2.0
 """How long the engine has to store the restart grace periods. The broker then stops without them."""
+LOGIN_RETRY_S: Final = 20.0
+"""How long PostgreSQL may reject the password before the broker exits. Only a restart reads a new one."""
 _BLOCKED_LEADER_TIMEOUTS: Final = 5
 """An engine on PostgreSQL is restarted if it ignores a heartbeat for this many failover timeouts."""
 _STANDBY_TIMEOUT_S: Final = 60.0
@@ -67,6 +70,7 @@ class Supervisor:
         self._children: dict[str, Child] = {}
         self._failed_to_start: dict[str, Fatal] = {}
         self._valid_files: dict[str, Contents] = {}
+        self._login_rejected_at_s: float | None = None
         self._replica = Replica(settings, self._children, self._failed_to_start)
         self._health = Health(settings, self._replica, self._children, self._failed_to_start)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -205,10 +209,21 @@ class Supervisor:
         """Return whether to retry after a startup error instead of shutting down the broker."""
         if fatal is not None and fatal.reason == "storage_full":
             return self._health.started or self._waits_for_space
+        if start.role == "engine" and self._time_rejected_logins(fatal) >= LOGIN_RETRY_S:
+            return False
         # A database server can be unavailable for a while, for example during a failover.
         return self._health.started and (
             start.role == "gateway" or self._settings.store == "postgres"
         )
+
+    def _time_rejected_logins(self, fatal: Fatal | None) -> float:
+        """Record the engine's startup error, and return for how long its logins have been rejected."""
+        is_rejected = fatal is not None and fatal.reason == "database_auth_failed"
+        previous = self._failed_to_start.get("engine")
+        if not is_rejected or previous is None or self._login_rejected_at_s is None:
+            self._login_rejected_at_s = time.monotonic() if is_rejected else None
+            return 0.0
+        return time.monotonic() - self._login_rejected_at_s
 
     def _record_startup_error(self, child: Child) -> None:
         self._health.restarts[child.name] += 1

@@ -33,6 +33,7 @@ from anvilmq_broker.engine import (
     claim_responses,
     event_polls,
     long_calls,
+    queue_labels,
     scheduler_metrics,
 )
 from anvilmq_broker.engine.gateway_probes import GatewayProbes
@@ -236,6 +237,9 @@ class Engine:
             queue: now_ms - since for queue, since in self._store.waiting_since_ms(now_ms).items()
         }
         state_counts = memory.scheduler.state_counts()
+        use = queue_labels.read_use(self._store, memory.sessions, ages, now_ms)
+        self._telemetry.reassign_labels(use)
+        self._telemetry.expect_defined_names(self._store, self._clock.monotonic_ms())
         return with_zero_series(
             self._file_tasks.snapshot()
             + self._store.metrics()

@@ -68,6 +68,6 @@ class NameMetrics:
         self._run.observe(seconds, labels, times)
 
     def forget(self, queue: str) -> None:
-        """Drop a deleted queue's series, so that other names can have labels."""
+        """Drop a queue's series, so that other names can have labels."""
         self._name_count -= len(self._names.pop(queue, ()))
         metrics.drop_queue(self, queue)

@@ -17,6 +17,7 @@ from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
+from anvilmq_broker.engine import queue_labels
 from anvilmq_broker.engine.leases import Lease
 from anvilmq_broker.engine.name_metrics import FAILURES, NameMetrics
 from anvilmq_broker.engine.queue_history import BOUNDS_S, Activity, QueueHistory
@@ -28,6 +29,8 @@ _COMPLETED: Final = int(AttemptOutcome.COMPLETED)
 _OUTCOMES: Final = {int(outcome): outcome.name.lower() for outcome in AttemptOutcome}
 _REASONS: Final = {int(reason): reason.name.lower() for reason in FinishReason}
 _STATES: Final = {int(state): state.name.lower() for state in State}
+_MAX_DEFINED_NAMES: Final = 200
+_NAMES_INTERVAL_MS: Final = 60_000
 
 
 class Telemetry:
@@ -117,6 +120,10 @@ class Telemetry:
             "anvilmq_restore_hold", "1 if the broker is on hold after a restore, and 0 otherwise."
         )
         self._restore_hold.set(0)
+        self._unlabelled = Gauge(
+            "anvilmq_queues_unlabelled",
+            "Queues with unfinished jobs or workers that share the label `_other`, because all labels are in use.",
+        )
         self._flows = Counter("anvilmq_flows_created_total", "Flows added.")
         self._templates = metrics.QueueNames()
         self._template_runs = Counter(
@@ -156,6 +163,7 @@ class Telemetry:
             "Unexpected errors after which the engine failed one job, tick or request and kept serving.",
         )
         self._next_low_space_log_ms = -math.inf
+        self._next_names_read_ms = -math.inf
         self._commit = Histogram("anvilmq_store_commit_seconds", "Duration of database commits.")
         self._batch = Histogram(
             "anvilmq_store_batch_commands",
@@ -330,7 +338,7 @@ class Telemetry:
         )
 
     def forget(self, queue: str) -> None:
-        """Drop a deleted queue's series, so that another queue can have its label."""
+        """Drop a queue's series, so that another queue can have its label."""
         for cached in (self._queue_labels, self._outcome_labels, self._finish_labels):
             cached.clear()
         had_own_label = self._queues.release(queue)
@@ -339,6 +347,26 @@ class Telemetry:
             self._name_metrics.forget(queue)
             self._charted.discard(queue)
             self.history.forget(queue)
+
+    def reassign_labels(self, use: queue_labels.QueueUse) -> None:
+        """Give labels to the live queues that have none, at the expense of unused queues."""
+        for queue in sorted(use.live):
+            self._queues(queue)
+        for giver, taker in queue_labels.transfers(self._queues, use):
+            self.forget(giver)
+            self._queues(taker)
+        self._unlabelled.set(sum(queue not in self._queues for queue in use.live))
+
+    def expect_defined_names(self, store: protocol.Store, monotonic_ms: float) -> None:
+        """Create the failure counters of the jobs in schedulers and templates, before they start.
+
+        A job can use all of its attempts between two scrapes, which `increase()` would then miss.
+        """
+        if monotonic_ms < self._next_names_read_ms:
+            return
+        self._next_names_read_ms = monotonic_ms + _NAMES_INTERVAL_MS
+        for queue, name in store.defined_job_names(_MAX_DEFINED_NAMES):
+            self._name_metrics.labels(self._queues(queue), name)
 
     def restart_graces_stored(self, leases: int, workers: int) -> None:
         """Log that the grace periods of a planned restart have been stored."""

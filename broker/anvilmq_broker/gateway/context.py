@@ -18,6 +18,8 @@ from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.workers import DrainWorker
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
+from anvilmq_broker.gateway.certificates import Certificates
+from anvilmq_broker.gateway.cpu_load import CpuLoad
 from anvilmq_broker.gateway.errors import Rejected, draining, not_ready, token_invalid
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.overload.usage import Usage
@@ -54,19 +56,20 @@ class LoopTimers:
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The broker version, namespace and replica name that GetServerInfo reports."""
+    """The broker version, namespace, replica name and number of gateways that GetServerInfo reports."""
 
     version: str
     namespace: str = ""
     replica: str = ""
+    gateways: int = 1
 
     @classmethod
-    def of_this_build(cls, namespace: str = "", replica: str = "") -> Identity:
+    def of_this_build(cls, namespace: str = "", replica: str = "", gateways: int = 1) -> Identity:
         """Return the identity of the installed package."""
         try:
-            return cls(metadata.version("anvilmq"), namespace, replica)
+            return cls(metadata.version("anvilmq"), namespace, replica, gateways)
         except metadata.PackageNotFoundError:
-            return cls("0", namespace, replica)
+            return cls("0", namespace, replica, gateways)
 
 
 class Context:
@@ -88,6 +91,8 @@ class Context:
         self.limits = limits
         self.ping_every_ms = ping_every_ms
         self.usage = usage or Usage()
+        self.certificates = Certificates(clock)
+        self.cpu_load = CpuLoad()
         self.shapes: dict[bytes, NewJob] = {}
         """Cache of validated job specs, used by `parse_job_spec`."""
         self._broker: Broker | None = None

@@ -13,7 +13,7 @@ import structlog
 import uvloop
 
 from anvilmq_broker import heap
-from anvilmq_broker.clock import Clock, SystemClock
+from anvilmq_broker.clock import Clock, SystemClock, process_cpu_ms
 from anvilmq_broker.domain.leadership import ElectionStatus
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Open, TokensFile
 from anvilmq_broker.gateway.context import Context, Identity, LoopTimers
@@ -127,6 +127,7 @@ class Process:
         return (
             self._telemetry.snapshot()
             + self._files.snapshot(process)
+            + self._context.certificates.snapshot(process)
             + self._connections.snapshot(process)
         )
 
@@ -223,6 +224,7 @@ class Process:
             await asyncio.sleep(MONITOR_INTERVAL_S)
             self._telemetry.lagged(max(0.0, self._clock.monotonic_ms() - due_ms) / 1_000)
             self._connections.check(self._clock.monotonic_ms())
+            self._context.cpu_load.record(self._clock.monotonic_ms(), process_cpu_ms())
             heap.trim()
             self._reload_files()
 
@@ -230,6 +232,7 @@ class Process:
         if changes := self._files.take_changes():
             self._reporter.files_loaded(changes)
             self._watch_unsent()
+        self._context.certificates.update(self._files.contents())
         if isinstance(self._authenticator, TokensFile):
             self._authenticator.reload_if_changed(self._gateway.reauthorize)
 

@@ -126,6 +126,10 @@ class ReloadedFiles:
                 changes[name] = self._last_valid[name] = files.contents
         return changes
 
+    def contents(self) -> dict[str, Contents]:
+        """Return the version of each set of files that is in use."""
+        return {name: files.contents for name, files in self._watched.items()}
+
     def snapshot(self, process: str) -> Snapshot:
         """Return the metric that reports failed reloads."""
         failed = Gauge(

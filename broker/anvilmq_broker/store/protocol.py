@@ -555,6 +555,9 @@ class Store(Protocol):
     def scheduler_results(self, limit: int) -> list[tuple[str, int, int, int]]:
         """Return the name, last success time, consecutive failures and overdue time of the oldest schedulers."""
 
+    def defined_job_names(self, limit: int) -> list[tuple[str, str]]:
+        """Return the queue and name of up to `limit` jobs that schedulers and templates define."""
+
     def blocked_jobs(self, low: int = 0, high: int = 2**53 - 1) -> list[Blocked]:
         """Return up to MAX_BLOCKED_JOBS blocked jobs in a range of job numbers, oldest first."""
 

@@ -25,6 +25,7 @@ from anvilmq_broker.store.handlers.schedulers import definitions
 from anvilmq_broker.store.queries import (
     approval_queries,
     conflicts,
+    defined_names,
     exports,
     group_queries,
     job_queries,
@@ -155,6 +156,9 @@ class SqlStore:
 
     def scheduler_results(self, limit: int) -> list[tuple[str, int, int, int]]:
         return list(self._require_open().run("oldest_scheduler_results", limit))
+
+    def defined_job_names(self, limit: int) -> list[tuple[str, str]]:
+        return defined_names.job_names(self._require_open(), limit)
 
     def blocked_jobs(self, low: int = 0, high: int = 2**53 - 1) -> list[Blocked]:
         rows = self._require_open().run("blocked_jobs", low, high, protocol.MAX_BLOCKED_JOBS)

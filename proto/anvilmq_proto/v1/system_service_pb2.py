@@ -15,17 +15,17 @@ _sym_db = _symbol_database.Default()
 from anvilmq_proto.v1 import types_pb2 as anvilmq__proto_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%anvilmq_proto/v1/system_service.proto\x12\nanvilmq.v1\x1a\x1c\x61nvilmq_proto/v1/types.proto\"\xe5\x02\n\x06Limits\x12\x19\n\x11max_message_bytes\x18\x01 \x01(\x03\x12\x19\n\x11max_payload_bytes\x18\x02 \x01(\x03\x12\x18\n\x10max_result_bytes\x18\x03 \x01(\x03\x12\x1a\n\x12max_progress_bytes\x18\x04 \x01(\x03\x12\x1a\n\x12max_log_line_bytes\x18\x05 \x01(\x03\x12\x15\n\rmax_bulk_jobs\x18\x06 \x01(\x05\x12\x16\n\x0emax_bulk_bytes\x18\x07 \x01(\x03\x12\x16\n\x0emax_flow_depth\x18\x08 \x01(\x05\x12\x16\n\x0emax_flow_nodes\x18\t \x01(\x05\x12\x15\n\rmax_flow_bulk\x18\n \x01(\x05\x12\x18\n\x10max_settle_batch\x18\x0b \x01(\x05\x12\x15\n\rmax_page_size\x18\x0c \x01(\x05\x12\x17\n\x0fmax_admin_batch\x18\r \x01(\x05\x12\x13\n\x0bmax_wait_ms\x18\x0e \x01(\x03\"&\n\x05Grant\x12\r\n\x05scope\x18\x01 \x01(\t\x12\x0e\n\x06queues\x18\x02 \x03(\t\"9\n\x06\x43\x61ller\x12\x0c\n\x04name\x18\x01 \x01(\t\x12!\n\x06grants\x18\x02 \x03(\x0b\x32\x11.anvilmq.v1.Grant\".\n\x14GetServerInfoRequest\x12\x16\n\x0einclude_caller\x18\x01 \x01(\x08\"\xbd\x03\n\x15GetServerInfoResponse\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08\x66\x65\x61tures\x18\x02 \x03(\t\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x13\n\x0binstance_id\x18\x04 \x01(\t\x12\x15\n\rstarted_at_ms\x18\x05 \x01(\x03\x12\x11\n\tnow_at_ms\x18\x06 \x01(\x03\x12*\n\ndurability\x18\x07 \x01(\x0e\x32\x16.anvilmq.v1.Durability\x12\"\n\x06limits\x18\x08 \x01(\x0b\x32\x12.anvilmq.v1.Limits\x12\x13\n\x0bmaintenance\x18\t \x01(\x08\x12\x1a\n\x12maintenance_reason\x18\n \x01(\t\x12\x16\n\x0eschema_version\x18\x0b \x01(\x05\x12\x14\n\x0cstore_driver\x18\x0c \x01(\t\x12\"\n\x06\x63\x61ller\x18\x14 \x01(\x0b\x32\x12.anvilmq.v1.Caller\x12\x0e\n\x06leader\x18\r \x01(\t\x12\r\n\x05\x65poch\x18\x0e \x01(\x03\x12\x0f\n\x07replica\x18\x0f \x01(\t\x12\x10\n\x08store_id\x18\x10 \x01(\t\x12\x1a\n\x12restore_held_at_ms\x18\x15 \x01(\x03\",\n\x15GetStorageInfoRequest\x12\x13\n\x0bskip_counts\x18\x01 \x01(\x08\"\xbf\x03\n\x16GetStorageInfoResponse\x12\x16\n\x0e\x64\x61tabase_bytes\x18\x01 \x01(\x03\x12\x11\n\twal_bytes\x18\x02 \x01(\x03\x12\x19\n\x11reclaimable_bytes\x18\x03 \x01(\x03\x12\x17\n\x0f\x64isk_free_bytes\x18\x04 \x01(\x03\x12\x19\n\x11last_backup_at_ms\x18\x05 \x01(\x03\x12\x11\n\tjob_count\x18\x06 \x01(\x03\x12\x15\n\rreceipt_count\x18\x07 \x01(\x03\x12\x13\n\x0b\x65vent_count\x18\x08 \x01(\x03\x12\x18\n\x10last_backup_path\x18\t \x01(\t\x12\x19\n\x11last_backup_error\x18\n \x01(\t\x12\x19\n\x11next_backup_at_ms\x18\x0b \x01(\x03\x12\x11\n\toperation\x18\x0c \x01(\t\x12\x16\n\x0eoperation_step\x18\r \x01(\t\x12\x1c\n\x14operation_done_bytes\x18\x0e \x01(\x03\x12\x1d\n\x15operation_total_bytes\x18\x0f \x01(\x03\x12\x19\n\x11lost_writes_at_ms\x18\x14 \x01(\x03\x12\x19\n\x11lost_transactions\x18\x15 \x01(\x03\"$\n\x13\x43reateBackupRequest\x12\r\n\x05label\x18\x01 \x01(\t\"Z\n\x14\x43reateBackupResponse\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0e\n\x06sha256\x18\x03 \x01(\t\x12\x10\n\x08location\x18\x04 \x01(\t\"\x17\n\x15\x43ompactStorageRequest\"-\n\x16\x43ompactStorageResponse\x12\x13\n\x0b\x66reed_bytes\x18\x01 \x01(\x03\"8\n\x15SetMaintenanceRequest\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\x18\n\x16SetMaintenanceResponse\"\x15\n\x13ResumeBrokerRequest\"\'\n\x14ResumeBrokerResponse\x12\x0f\n\x07resumed\x18\x01 \x01(\x08\"\xc2\x02\n\nDefinition\x12(\n\x04type\x18\x01 \x01(\x0e\x32\x1a.anvilmq.v1.DefinitionType\x12\x0c\n\x04name\x18\x02 \x01(\t\x12 \n\x05owner\x18\x03 \x01(\x0b\x32\x11.anvilmq.v1.Owner\x12\x17\n\x0flast_tick_at_ms\x18\x04 \x01(\x03\x12\x17\n\x0fnext_tick_at_ms\x18\x05 \x01(\x03\x12\x13\n\x0blast_job_id\x18\x06 \x01(\t\x12\x14\n\x0clast_flow_id\x18\x07 \x01(\t\x12\x16\n\x0eproblem_reason\x18\x08 \x01(\t\x12\x17\n\x0fproblem_message\x18\t \x01(\t\x12%\n\x06health\x18\n \x01(\x0b\x32\x15.anvilmq.v1.RunHealth\x12%\n\x08last_run\x18\x14 \x01(\x0b\x32\x13.anvilmq.v1.LastRun\"\x83\x01\n\x16ListDefinitionsRequest\x12\x17\n\x0fowner_namespace\x18\x01 \x01(\t\x12\x12\n\nowner_kind\x18\x02 \x01(\t\x12\x15\n\rowner_manager\x18\x03 \x01(\t\x12\x11\n\tpage_size\x18\x04 \x01(\x05\x12\x12\n\npage_token\x18\x05 \x01(\t\"_\n\x17ListDefinitionsResponse\x12+\n\x0b\x64\x65\x66initions\x18\x01 \x03(\x0b\x32\x16.anvilmq.v1.Definition\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"t\n\x18ReleaseDefinitionRequest\x12(\n\x04type\x18\x01 \x01(\x0e\x32\x1a.anvilmq.v1.DefinitionType\x12\x0c\n\x04name\x18\x02 \x01(\t\x12 \n\x05owner\x18\x03 \x01(\x0b\x32\x11.anvilmq.v1.Owner\"-\n\x19ReleaseDefinitionResponse\x12\x10\n\x08released\x18\x01 \x01(\x08*U\n\nDurability\x12\x1a\n\x16\x44URABILITY_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x44URABILITY_FULL\x10\x01\x12\x16\n\x12\x44URABILITY_RELAXED\x10\x02*\x8e\x01\n\x0e\x44\x65\x66initionType\x12\x1f\n\x1b\x44\x45\x46INITION_TYPE_UNSPECIFIED\x10\x00\x12\x1d\n\x19\x44\x45\x46INITION_TYPE_SCHEDULER\x10\x01\x12!\n\x1d\x44\x45\x46INITION_TYPE_FLOW_TEMPLATE\x10\x02\x12\x19\n\x15\x44\x45\x46INITION_TYPE_QUEUE\x10\x03\x32\xd4\x05\n\rSystemService\x12T\n\rGetServerInfo\x12 .anvilmq.v1.GetServerInfoRequest\x1a!.anvilmq.v1.GetServerInfoResponse\x12W\n\x0eGetStorageInfo\x12!.anvilmq.v1.GetStorageInfoRequest\x1a\".anvilmq.v1.GetStorageInfoResponse\x12Q\n\x0c\x43reateBackup\x12\x1f.anvilmq.v1.CreateBackupRequest\x1a .anvilmq.v1.CreateBackupResponse\x12W\n\x0e\x43ompactStorage\x12!.anvilmq.v1.CompactStorageRequest\x1a\".anvilmq.v1.CompactStorageResponse\x12W\n\x0eSetMaintenance\x12!.anvilmq.v1.SetMaintenanceRequest\x1a\".anvilmq.v1.SetMaintenanceResponse\x12Q\n\x0cResumeBroker\x12\x1f.anvilmq.v1.ResumeBrokerRequest\x1a .anvilmq.v1.ResumeBrokerResponse\x12Z\n\x0fListDefinitions\x12\".anvilmq.v1.ListDefinitionsRequest\x1a#.anvilmq.v1.ListDefinitionsResponse\x12`\n\x11ReleaseDefinition\x12$.anvilmq.v1.ReleaseDefinitionRequest\x1a%.anvilmq.v1.ReleaseDefinitionResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%anvilmq_proto/v1/system_service.proto\x12\nanvilmq.v1\x1a\x1c\x61nvilmq_proto/v1/types.proto\"\xe5\x02\n\x06Limits\x12\x19\n\x11max_message_bytes\x18\x01 \x01(\x03\x12\x19\n\x11max_payload_bytes\x18\x02 \x01(\x03\x12\x18\n\x10max_result_bytes\x18\x03 \x01(\x03\x12\x1a\n\x12max_progress_bytes\x18\x04 \x01(\x03\x12\x1a\n\x12max_log_line_bytes\x18\x05 \x01(\x03\x12\x15\n\rmax_bulk_jobs\x18\x06 \x01(\x05\x12\x16\n\x0emax_bulk_bytes\x18\x07 \x01(\x03\x12\x16\n\x0emax_flow_depth\x18\x08 \x01(\x05\x12\x16\n\x0emax_flow_nodes\x18\t \x01(\x05\x12\x15\n\rmax_flow_bulk\x18\n \x01(\x05\x12\x18\n\x10max_settle_batch\x18\x0b \x01(\x05\x12\x15\n\rmax_page_size\x18\x0c \x01(\x05\x12\x17\n\x0fmax_admin_batch\x18\r \x01(\x05\x12\x13\n\x0bmax_wait_ms\x18\x0e \x01(\x03\"&\n\x05Grant\x12\r\n\x05scope\x18\x01 \x01(\t\x12\x0e\n\x06queues\x18\x02 \x03(\t\"9\n\x06\x43\x61ller\x12\x0c\n\x04name\x18\x01 \x01(\t\x12!\n\x06grants\x18\x02 \x03(\x0b\x32\x11.anvilmq.v1.Grant\".\n\x14GetServerInfoRequest\x12\x16\n\x0einclude_caller\x18\x01 \x01(\x08\"\x9d\x04\n\x15GetServerInfoResponse\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x10\n\x08\x66\x65\x61tures\x18\x02 \x03(\t\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x13\n\x0binstance_id\x18\x04 \x01(\t\x12\x15\n\rstarted_at_ms\x18\x05 \x01(\x03\x12\x11\n\tnow_at_ms\x18\x06 \x01(\x03\x12*\n\ndurability\x18\x07 \x01(\x0e\x32\x16.anvilmq.v1.Durability\x12\"\n\x06limits\x18\x08 \x01(\x0b\x32\x12.anvilmq.v1.Limits\x12\x13\n\x0bmaintenance\x18\t \x01(\x08\x12\x1a\n\x12maintenance_reason\x18\n \x01(\t\x12\x16\n\x0eschema_version\x18\x0b \x01(\x05\x12\x14\n\x0cstore_driver\x18\x0c \x01(\t\x12\"\n\x06\x63\x61ller\x18\x14 \x01(\x0b\x32\x12.anvilmq.v1.Caller\x12\x0e\n\x06leader\x18\r \x01(\t\x12\r\n\x05\x65poch\x18\x0e \x01(\x03\x12\x0f\n\x07replica\x18\x0f \x01(\t\x12\x10\n\x08store_id\x18\x10 \x01(\t\x12\x1a\n\x12restore_held_at_ms\x18\x15 \x01(\x03\x12-\n\x0c\x63\x65rtificates\x18\x1e \x03(\x0b\x32\x17.anvilmq.v1.Certificate\x12\x15\n\rgateway_count\x18\x1f \x01(\x05\x12\x18\n\x10gateway_peak_cpu\x18  \x01(\x01\"K\n\x0b\x43\x65rtificate\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rexpires_at_ms\x18\x02 \x01(\x03\x12\x17\n\x0frenewal_overdue\x18\x03 \x01(\x08\",\n\x15GetStorageInfoRequest\x12\x13\n\x0bskip_counts\x18\x01 \x01(\x08\"\xbf\x03\n\x16GetStorageInfoResponse\x12\x16\n\x0e\x64\x61tabase_bytes\x18\x01 \x01(\x03\x12\x11\n\twal_bytes\x18\x02 \x01(\x03\x12\x19\n\x11reclaimable_bytes\x18\x03 \x01(\x03\x12\x17\n\x0f\x64isk_free_bytes\x18\x04 \x01(\x03\x12\x19\n\x11last_backup_at_ms\x18\x05 \x01(\x03\x12\x11\n\tjob_count\x18\x06 \x01(\x03\x12\x15\n\rreceipt_count\x18\x07 \x01(\x03\x12\x13\n\x0b\x65vent_count\x18\x08 \x01(\x03\x12\x18\n\x10last_backup_path\x18\t \x01(\t\x12\x19\n\x11last_backup_error\x18\n \x01(\t\x12\x19\n\x11next_backup_at_ms\x18\x0b \x01(\x03\x12\x11\n\toperation\x18\x0c \x01(\t\x12\x16\n\x0eoperation_step\x18\r \x01(\t\x12\x1c\n\x14operation_done_bytes\x18\x0e \x01(\x03\x12\x1d\n\x15operation_total_bytes\x18\x0f \x01(\x03\x12\x19\n\x11lost_writes_at_ms\x18\x14 \x01(\x03\x12\x19\n\x11lost_transactions\x18\x15 \x01(\x03\"$\n\x13\x43reateBackupRequest\x12\r\n\x05label\x18\x01 \x01(\t\"Z\n\x14\x43reateBackupResponse\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0e\n\x06sha256\x18\x03 \x01(\t\x12\x10\n\x08location\x18\x04 \x01(\t\"\x17\n\x15\x43ompactStorageRequest\"-\n\x16\x43ompactStorageResponse\x12\x13\n\x0b\x66reed_bytes\x18\x01 \x01(\x03\"8\n\x15SetMaintenanceRequest\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\x18\n\x16SetMaintenanceResponse\"\x15\n\x13ResumeBrokerRequest\"\'\n\x14ResumeBrokerResponse\x12\x0f\n\x07resumed\x18\x01 \x01(\x08\"\xc2\x02\n\nDefinition\x12(\n\x04type\x18\x01 \x01(\x0e\x32\x1a.anvilmq.v1.DefinitionType\x12\x0c\n\x04name\x18\x02 \x01(\t\x12 \n\x05owner\x18\x03 \x01(\x0b\x32\x11.anvilmq.v1.Owner\x12\x17\n\x0flast_tick_at_ms\x18\x04 \x01(\x03\x12\x17\n\x0fnext_tick_at_ms\x18\x05 \x01(\x03\x12\x13\n\x0blast_job_id\x18\x06 \x01(\t\x12\x14\n\x0clast_flow_id\x18\x07 \x01(\t\x12\x16\n\x0eproblem_reason\x18\x08 \x01(\t\x12\x17\n\x0fproblem_message\x18\t \x01(\t\x12%\n\x06health\x18\n \x01(\x0b\x32\x15.anvilmq.v1.RunHealth\x12%\n\x08last_run\x18\x14 \x01(\x0b\x32\x13.anvilmq.v1.LastRun\"\x83\x01\n\x16ListDefinitionsRequest\x12\x17\n\x0fowner_namespace\x18\x01 \x01(\t\x12\x12\n\nowner_kind\x18\x02 \x01(\t\x12\x15\n\rowner_manager\x18\x03 \x01(\t\x12\x11\n\tpage_size\x18\x04 \x01(\x05\x12\x12\n\npage_token\x18\x05 \x01(\t\"_\n\x17ListDefinitionsResponse\x12+\n\x0b\x64\x65\x66initions\x18\x01 \x03(\x0b\x32\x16.anvilmq.v1.Definition\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"t\n\x18ReleaseDefinitionRequest\x12(\n\x04type\x18\x01 \x01(\x0e\x32\x1a.anvilmq.v1.DefinitionType\x12\x0c\n\x04name\x18\x02 \x01(\t\x12 \n\x05owner\x18\x03 \x01(\x0b\x32\x11.anvilmq.v1.Owner\"-\n\x19ReleaseDefinitionResponse\x12\x10\n\x08released\x18\x01 \x01(\x08*U\n\nDurability\x12\x1a\n\x16\x44URABILITY_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x44URABILITY_FULL\x10\x01\x12\x16\n\x12\x44URABILITY_RELAXED\x10\x02*\x8e\x01\n\x0e\x44\x65\x66initionType\x12\x1f\n\x1b\x44\x45\x46INITION_TYPE_UNSPECIFIED\x10\x00\x12\x1d\n\x19\x44\x45\x46INITION_TYPE_SCHEDULER\x10\x01\x12!\n\x1d\x44\x45\x46INITION_TYPE_FLOW_TEMPLATE\x10\x02\x12\x19\n\x15\x44\x45\x46INITION_TYPE_QUEUE\x10\x03\x32\xd4\x05\n\rSystemService\x12T\n\rGetServerInfo\x12 .anvilmq.v1.GetServerInfoRequest\x1a!.anvilmq.v1.GetServerInfoResponse\x12W\n\x0eGetStorageInfo\x12!.anvilmq.v1.GetStorageInfoRequest\x1a\".anvilmq.v1.GetStorageInfoResponse\x12Q\n\x0c\x43reateBackup\x12\x1f.anvilmq.v1.CreateBackupRequest\x1a .anvilmq.v1.CreateBackupResponse\x12W\n\x0e\x43ompactStorage\x12!.anvilmq.v1.CompactStorageRequest\x1a\".anvilmq.v1.CompactStorageResponse\x12W\n\x0eSetMaintenance\x12!.anvilmq.v1.SetMaintenanceRequest\x1a\".anvilmq.v1.SetMaintenanceResponse\x12Q\n\x0cResumeBroker\x12\x1f.anvilmq.v1.ResumeBrokerRequest\x1a .anvilmq.v1.ResumeBrokerResponse\x12Z\n\x0fListDefinitions\x12\".anvilmq.v1.ListDefinitionsRequest\x1a#.anvilmq.v1.ListDefinitionsResponse\x12`\n\x11ReleaseDefinition\x12$.anvilmq.v1.ReleaseDefinitionRequest\x1a%.anvilmq.v1.ReleaseDefinitionResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'anvilmq_proto.v1.system_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DURABILITY']._serialized_start=2605
-  _globals['_DURABILITY']._serialized_end=2690
-  _globals['_DEFINITIONTYPE']._serialized_start=2693
-  _globals['_DEFINITIONTYPE']._serialized_end=2835
+  _globals['_DURABILITY']._serialized_start=2778
+  _globals['_DURABILITY']._serialized_end=2863
+  _globals['_DEFINITIONTYPE']._serialized_start=2866
+  _globals['_DEFINITIONTYPE']._serialized_end=3008
   _globals['_LIMITS']._serialized_start=84
   _globals['_LIMITS']._serialized_end=441
   _globals['_GRANT']._serialized_start=443
@@ -35,37 +35,39 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETSERVERINFOREQUEST']._serialized_start=542
   _globals['_GETSERVERINFOREQUEST']._serialized_end=588
   _globals['_GETSERVERINFORESPONSE']._serialized_start=591
-  _globals['_GETSERVERINFORESPONSE']._serialized_end=1036
-  _globals['_GETSTORAGEINFOREQUEST']._serialized_start=1038
-  _globals['_GETSTORAGEINFOREQUEST']._serialized_end=1082
-  _globals['_GETSTORAGEINFORESPONSE']._serialized_start=1085
-  _globals['_GETSTORAGEINFORESPONSE']._serialized_end=1532
-  _globals['_CREATEBACKUPREQUEST']._serialized_start=1534
-  _globals['_CREATEBACKUPREQUEST']._serialized_end=1570
-  _globals['_CREATEBACKUPRESPONSE']._serialized_start=1572
-  _globals['_CREATEBACKUPRESPONSE']._serialized_end=1662
-  _globals['_COMPACTSTORAGEREQUEST']._serialized_start=1664
-  _globals['_COMPACTSTORAGEREQUEST']._serialized_end=1687
-  _globals['_COMPACTSTORAGERESPONSE']._serialized_start=1689
-  _globals['_COMPACTSTORAGERESPONSE']._serialized_end=1734
-  _globals['_SETMAINTENANCEREQUEST']._serialized_start=1736
-  _globals['_SETMAINTENANCEREQUEST']._serialized_end=1792
-  _globals['_SETMAINTENANCERESPONSE']._serialized_start=1794
-  _globals['_SETMAINTENANCERESPONSE']._serialized_end=1818
-  _globals['_RESUMEBROKERREQUEST']._serialized_start=1820
-  _globals['_RESUMEBROKERREQUEST']._serialized_end=1841
-  _globals['_RESUMEBROKERRESPONSE']._serialized_start=1843
-  _globals['_RESUMEBROKERRESPONSE']._serialized_end=1882
-  _globals['_DEFINITION']._serialized_start=1885
-  _globals['_DEFINITION']._serialized_end=2207
-  _globals['_LISTDEFINITIONSREQUEST']._serialized_start=2210
-  _globals['_LISTDEFINITIONSREQUEST']._serialized_end=2341
-  _globals['_LISTDEFINITIONSRESPONSE']._serialized_start=2343
-  _globals['_LISTDEFINITIONSRESPONSE']._serialized_end=2438
-  _globals['_RELEASEDEFINITIONREQUEST']._serialized_start=2440
-  _globals['_RELEASEDEFINITIONREQUEST']._serialized_end=2556
-  _globals['_RELEASEDEFINITIONRESPONSE']._serialized_start=2558
-  _globals['_RELEASEDEFINITIONRESPONSE']._serialized_end=2603
-  _globals['_SYSTEMSERVICE']._serialized_start=2838
-  _globals['_SYSTEMSERVICE']._serialized_end=3562
+  _globals['_GETSERVERINFORESPONSE']._serialized_end=1132
+  _globals['_CERTIFICATE']._serialized_start=1134
+  _globals['_CERTIFICATE']._serialized_end=1209
+  _globals['_GETSTORAGEINFOREQUEST']._serialized_start=1211
+  _globals['_GETSTORAGEINFOREQUEST']._serialized_end=1255
+  _globals['_GETSTORAGEINFORESPONSE']._serialized_start=1258
+  _globals['_GETSTORAGEINFORESPONSE']._serialized_end=1705
+  _globals['_CREATEBACKUPREQUEST']._serialized_start=1707
+  _globals['_CREATEBACKUPREQUEST']._serialized_end=1743
+  _globals['_CREATEBACKUPRESPONSE']._serialized_start=1745
+  _globals['_CREATEBACKUPRESPONSE']._serialized_end=1835
+  _globals['_COMPACTSTORAGEREQUEST']._serialized_start=1837
+  _globals['_COMPACTSTORAGEREQUEST']._serialized_end=1860
+  _globals['_COMPACTSTORAGERESPONSE']._serialized_start=1862
+  _globals['_COMPACTSTORAGERESPONSE']._serialized_end=1907
+  _globals['_SETMAINTENANCEREQUEST']._serialized_start=1909
+  _globals['_SETMAINTENANCEREQUEST']._serialized_end=1965
+  _globals['_SETMAINTENANCERESPONSE']._serialized_start=1967
+  _globals['_SETMAINTENANCERESPONSE']._serialized_end=1991
+  _globals['_RESUMEBROKERREQUEST']._serialized_start=1993
+  _globals['_RESUMEBROKERREQUEST']._serialized_end=2014
+  _globals['_RESUMEBROKERRESPONSE']._serialized_start=2016
+  _globals['_RESUMEBROKERRESPONSE']._serialized_end=2055
+  _globals['_DEFINITION']._serialized_start=2058
+  _globals['_DEFINITION']._serialized_end=2380
+  _globals['_LISTDEFINITIONSREQUEST']._serialized_start=2383
+  _globals['_LISTDEFINITIONSREQUEST']._serialized_end=2514
+  _globals['_LISTDEFINITIONSRESPONSE']._serialized_start=2516
+  _globals['_LISTDEFINITIONSRESPONSE']._serialized_end=2611
+  _globals['_RELEASEDEFINITIONREQUEST']._serialized_start=2613
+  _globals['_RELEASEDEFINITIONREQUEST']._serialized_end=2729
+  _globals['_RELEASEDEFINITIONRESPONSE']._serialized_start=2731
+  _globals['_RELEASEDEFINITIONRESPONSE']._serialized_end=2776
+  _globals['_SYSTEMSERVICE']._serialized_start=3011
+  _globals['_SYSTEMSERVICE']._serialized_end=3735
 # @@protoc_insertion_point(module_scope)

@@ -83,7 +83,7 @@ class GetServerInfoRequest(_message.Message):
     def __init__(self, include_caller: bool = ...) -> None: ...
 
 class GetServerInfoResponse(_message.Message):
-    __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver", "caller", "leader", "epoch", "replica", "store_id", "restore_held_at_ms")
+    __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver", "caller", "leader", "epoch", "replica", "store_id", "restore_held_at_ms", "certificates", "gateway_count", "gateway_peak_cpu")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
@@ -102,6 +102,9 @@ class GetServerInfoResponse(_message.Message):
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     STORE_ID_FIELD_NUMBER: _ClassVar[int]
     RESTORE_HELD_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    GATEWAY_COUNT_FIELD_NUMBER: _ClassVar[int]
+    GATEWAY_PEAK_CPU_FIELD_NUMBER: _ClassVar[int]
     version: str
     features: _containers.RepeatedScalarFieldContainer[str]
     namespace: str
@@ -120,7 +123,20 @@ class GetServerInfoResponse(_message.Message):
     replica: str
     store_id: str
     restore_held_at_ms: int
-    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ...) -> None: ...
+    certificates: _containers.RepeatedCompositeFieldContainer[Certificate]
+    gateway_count: int
+    gateway_peak_cpu: float
+    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ..., certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., gateway_count: _Optional[int] = ..., gateway_peak_cpu: _Optional[float] = ...) -> None: ...
+
+class Certificate(_message.Message):
+    __slots__ = ("name", "expires_at_ms", "renewal_overdue")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    RENEWAL_OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    expires_at_ms: int
+    renewal_overdue: bool
+    def __init__(self, name: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., renewal_overdue: bool = ...) -> None: ...
 
 class GetStorageInfoRequest(_message.Message):
     __slots__ = ("skip_counts",)

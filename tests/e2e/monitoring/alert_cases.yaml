@@ -76,6 +76,21 @@ tests:
     - {labels: '{alertname="AnvilMQConnectionsExhausted", namespace="full"}', value: 1}
     - {labels: '{alertname="AnvilMQReloadFailed", namespace="stale"}', value: 1}
 
+- name: a certificate alerts once for all gateways, and exhausted labels alert after an hour
+  interval: 1m
+  input_series:
+  - {series: 'anvilmq_certificate_expiring{namespace="late", file="tls", process="gateway-0"}', values: 1x70}
+  - {series: 'anvilmq_certificate_expiring{namespace="late", file="tls", process="gateway-1"}', values: 1x70}
+  - {series: 'anvilmq_certificate_expiring{namespace="renewed", file="tls", process="gateway-0"}', values: 0x70}
+  - {series: 'anvilmq_queues_unlabelled{namespace="crowded"}', values: 3x70}
+  - {series: 'anvilmq_queues_unlabelled{namespace="burst"}', values: 3x30 0x39}
+  promql_expr_test:
+  - eval_time: 62m
+    expr: *firing
+    exp_samples:
+    - {labels: '{alertname="AnvilMQCertificateExpiring", namespace="late"}', value: 1}
+    - {labels: '{alertname="AnvilMQQueuesUnlabelled", namespace="crowded"}', value: 1}
+
 - name: a broker is down if the scrape fails or the engine is missing
   interval: 1m
   input_series:

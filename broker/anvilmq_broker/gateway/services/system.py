@@ -48,6 +48,16 @@ async def get_server_info(
         epoch=hello.epoch,
         store_id=hello.store_id,
         replica=context.identity.replica,
+        certificates=[
+            pb.Certificate(
+                name=name,
+                expires_at_ms=expiry.expires_at_ms,
+                renewal_overdue=info.now_ms >= expiry.warn_at_ms,
+            )
+            for name, expiry in context.certificates.expiries.items()
+        ],
+        gateway_count=context.identity.gateways,
+        gateway_peak_cpu=context.cpu_load.peak,
     )
 
 

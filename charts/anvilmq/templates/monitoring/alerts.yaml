@@ -185,6 +185,20 @@ spec:
       annotations:
         summary: The broker in {{ $namespace }} is ignoring an invalid tokens file or certificate.
         description: The broker's log names the file and the error. The last valid version is still in use.
+    - alert: AnvilMQCertificateExpiring
+      expr: max without (process) (anvilmq_certificate_expiring) == 1
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: A certificate of the broker in {{ $namespace }} expires soon, or has expired.
+        description: Renew it. `anvilmq doctor` shows the time that is left.
+    - alert: AnvilMQQueuesUnlabelled
+      expr: anvilmq_queues_unlabelled > 0
+      for: 1h
+      labels: {severity: info}
+      annotations:
+        summary: The broker in {{ $namespace }} has more than 200 queues in use, so alerts can miss some of them.
+        description: Use groups instead of a queue for each tenant, or divide the queues among several brokers.
     - alert: AnvilMQDiskLow
       # Even on a small volume, the broker needs 128 MiB of free space to accept jobs.
       expr: |
