@@ -19,6 +19,7 @@ from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.attempts import LogLine, Report
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.domain.messages.maintenance import StoreRestartGraces
 from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FireDue, TriggerScheduler, UpsertScheduler
 from anvilmq_broker.domain.messages.templates import GetTemplate, RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.store.db import migrations
@@ -113,6 +114,7 @@ def use_every_feature(store, name):
     store.settle(complete(completed, b"\0result"), fail(failed))
     store.send(Report(lease(active), "50", [LogLine(1, "info", "halfway\n")]))
     assert durable.save(store, active, "step") is None
+    store.send(StoreRestartGraces({active.token: 300_000}))
     store.add(new_job(f"{name}-removed", custom_id="custom", policy=policy(keep_completed=0)))
     store.settle(complete(store.start(f"{name}-removed"), b"kept"))
     store.prune_all()

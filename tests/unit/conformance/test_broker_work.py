@@ -212,6 +212,22 @@ async def test_unrenewed_lease_expires_after_a_restart(lab: Lab) -> None:
         assert (job.state, job.stalled) == (State.WAITING, 1)
 
 
+@rule("1.24")
+async def test_restart_grace_is_stored_until_its_lease_is_renewed_in_a_session(lab: Lab) -> None:
+    async with lab.open() as rig:
+        worker = rig.worker().open(supports_restart_grace=True).credit(2)
+        renewed, other = await rig.add(new_job(), new_job())
+        assert await rig.engine.prepare_restart(300 * SECOND) == {bundles.WORKER: 300 * SECOND}
+    async with lab.open() as rig:
+        await rig.renew(worker.deliveries[0], worker_id=bundles.WORKER)
+    async with lab.open() as rig:
+        await rig.engine.advance(299 * SECOND)
+        assert await rig.state(renewed) is State.WAITING
+        assert await rig.state(other) is State.ACTIVE
+        await rig.engine.advance(2 * SECOND)
+        assert await rig.state(other) is State.WAITING
+
+
 @rule("1.5")
 async def test_undelivered_job_is_requeued_without_an_attempt_or_stall(lab: Lab) -> None:
     async with lab.open() as rig:

@@ -53,8 +53,8 @@ class Worker:
         self.pools = pools
         self.notices: list[Notice] = []
 
-    def open(self, *resume: LeaseRef) -> Self:
-        message = OpenSession(self.session, self.identity, self.pools, list(resume))
+    def open(self, *resume: LeaseRef, supports_restart_grace: bool = False) -> Self:
+        message = OpenSession(self.session, self.identity, self.pools, list(resume), supports_restart_grace)
         self.broker.attach(message, self.notices.append)
         return self
 

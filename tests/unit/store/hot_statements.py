@@ -8,11 +8,12 @@ COLD: Final = {
     "all_due",
     "all_queues",
     "all_restart_graces",
+    "delete_all_restart_graces",
     "parked_jobs",
     "rewind_waits",
     "templates_mentioning",
 }
-"""Statements for startup, storage, clock steps and new templates, which may scan a table, as checks and exports do."""
+"""Statements for startup, shutdown, storage, clock steps and new templates, which may scan a table, as checks and exports do."""
 
 
 def hot(name: str) -> bool:

@@ -28,7 +28,7 @@ from anvilmq_broker.domain.messages.flows import (
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, JobFilter, ListJobLogs, ListJobs, RetryJob
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
-from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Trim
+from anvilmq_broker.domain.messages.maintenance import EndRestartGraces, FollowClock, Prune, StoreRestartGraces, Trim
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
@@ -195,6 +195,9 @@ def workload(store: StoreDriver) -> Iterator[str]:
         patch.setattr("anvilmq_broker.store.queries.queue_queries.MAX_CHECKED_DELAYS", 20)
         store.query(ListQueues(count_due_as_waiting=True))
     yield "count the delayed jobs that are due"
+    store.send(StoreRestartGraces({"renewed": HOUR, "kept": HOUR}))
+    store.send(EndRestartGraces(["renewed"]))
+    yield "store restart grace periods, and end one"
     yield from event_workload(store)
     yield from deduplication_workload(store)
     yield from custom_id_workload(store)
