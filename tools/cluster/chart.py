@@ -18,8 +18,11 @@ OPERATOR_SELECTOR: Final = "app.kubernetes.io/name=anvilmq-operator"
 
 def install(tag: str = images.TAG) -> None:
     """Install or upgrade the release and wait until the operator is ready."""
+    # Each build of the working tree has the same tag. After a change of version, the chart would take that unchanged
+    # tag for the image of the earlier release.
+    is_current = tag == images.TAG
     values = {
-        "image": {"repository": images.REPOSITORY, "tag": tag, "pullPolicy": "Never"},
+        "image": {"repository": images.REPOSITORY, "tag": tag, "pullPolicy": "Never", "skipVersionCheck": is_current},
         "brokerImage": {"repository": images.REPOSITORY, "tag": tag},
         "brokerDefaults": {"imagePullPolicy": "Never", "storage": {"size": "1Gi"}, "resources": settings.POD_REQUESTS},
     }
