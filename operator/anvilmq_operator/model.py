@@ -373,6 +373,7 @@ class EffectiveBroker(msgspec.Struct, frozen=True):
     pod: PodTemplate
     grace_s: int
     operator_namespace: str
+    defaults_to_one_gateway: bool = False
 
     @property
     def uses_postgres(self) -> bool:

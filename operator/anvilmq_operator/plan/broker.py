@@ -10,7 +10,7 @@ import msgspec
 from anvilmq_operator import model
 from anvilmq_operator import render as rendering
 from anvilmq_operator.model import EffectiveBroker
-from anvilmq_operator.plan import drift, pods, rollout
+from anvilmq_operator.plan import drift, gateways, pods, rollout
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import dashboard, deployment, statefulset
 from anvilmq_operator.render import names as n
@@ -231,6 +231,7 @@ def on_volume(
     """
     if replacement := replace_unbound_claim(observed, broker):
         return replacement
+    broker = gateways.with_default(broker, observed.objects)
     volume = volume_of(observed, broker, expansion_rejected=expansion_rejected)
     stateful_set = statefulset.stateful_set(
         observed.names, broker, volume, with_new_defaults=_takes_new_defaults(observed, broker)
@@ -250,6 +251,7 @@ def on_postgres(
     observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, link: Mapping[str, str]
 ) -> list[Action]:
     """Return the ordered actions for a Broker that runs on PostgreSQL. `link` holds the replicas' certificates."""
+    broker = gateways.with_default(broker, observed.objects)
     generation = rollout.image_generation(observed.deployment, broker.image)
     desired = [
         *rendering.common(observed.names, broker, tokens, observed.ca),

@@ -83,6 +83,8 @@ def settings(names: n.Names, broker: EffectiveBroker) -> dict[str, str]:
             "ANVILMQ_TLS_CERT_FILE": f"{_TLS_PATH}/tls.crt",
             "ANVILMQ_TLS_KEY_FILE": f"{_TLS_PATH}/tls.key",
         }
+    if broker.defaults_to_one_gateway and broker.resources == model.DEFAULT_RESOURCES:
+        values["ANVILMQ_GATEWAYS"] = "1"
     values |= backup.settings(broker.spec.backup)
     return values | {item.name: item.value for item in broker.spec.env}
 

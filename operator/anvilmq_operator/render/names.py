@@ -27,6 +27,8 @@ DASHBOARD_PORT: Final = 8080
 COMPONENT: Final = "app.kubernetes.io/component"
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 MANAGER: Final = "anvilmq-operator"
+DEFAULT_GATEWAYS: Final = f"{model.GROUP}/default-gateways"
+"""Annotation on the headless Service of a Broker that has one gateway while its resources are the defaults."""
 IMAGE: Final = f"{model.GROUP}/image"
 """Annotation on a broker's workload that records the requested image, which a webhook may rewrite in the pod template."""
 

@@ -32,10 +32,11 @@ def service(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
 
 def headless(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
     """Render the headless Service, which also exposes metrics and health checks."""
+    annotations = {n.DEFAULT_GATEWAYS: "1"} if broker.defaults_to_one_gateway else {}
     return {
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": names.metadata(n.HEADLESS),
+        "metadata": names.metadata(n.HEADLESS, annotations=annotations),
         "spec": {
             "clusterIP": "None",
             # With several replicas, KEDA must resolve this name to those that can respond.
