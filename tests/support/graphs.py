@@ -39,6 +39,7 @@ from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.graphs import parse_graph
 from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.store import retention_timers
+from anvilmq_broker.store.handlers.common import flow_sizes
 from anvilmq_broker.store.handlers.maintenance import kept_jobs
 from anvilmq_broker.store.schema import count_key
 from anvilmq_proto.v1 import types_pb2
@@ -275,6 +276,7 @@ def _kept_jobs_workload(store: StoreDriver) -> Iterator[str]:
     kept_jobs.keep(batch, {item.number: kept_jobs.Expiry(is_over_count=True, cutoff_ms=0)})
     retention_timers.due_times(batch.db, [key], batch)
     batch.db.run("kept_completed_sizes", batch.find_queue("kept").id, 10)
+    flow_sizes.count_exempt(batch, graph.ref.number)
     kept_jobs.release_expired(batch, key, 10)
     batch.commit()
     store.send(DeleteJob(graph.ref))

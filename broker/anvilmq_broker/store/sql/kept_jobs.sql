@@ -42,6 +42,19 @@ SELECT STORED_BYTES, PRUNING_COLUMNS FROM jobs
 WHERE queue_id = :queue_id AND state = COMPLETED AND graph_completed_at IS NOT NULL
 ORDER BY graph_completed_at, finished_at LIMIT :page;
 
+-- name: expired_graph_jobs
+-- Count the jobs in a flow that the default retention would have removed if they were not in a graph.
+-- A job that no pruning pass has pinned yet is recognized by its age.
+-- params: flow_id int, finished_before int
+WITH RECURSIVE reached (id) AS (
+    SELECT id FROM jobs WHERE flow_id = :flow_id AND flow_id IS NOT NULL AND (
+        graph_completed_at + 0 IS NOT NULL
+        OR (traits & FLAG_IN_GRAPH <> 0 AND state = COMPLETED AND finished_at < :finished_before AND NOT IS_NEEDED)
+    )
+    UNION SELECT e.child_id FROM reached CROSS JOIN edges AS e ON e.parent_id = reached.id
+)
+SELECT count(*) FROM reached;
+
 -- name: first_kept_times
 -- For each (queue, state) key, get the earliest completion of a graph that keeps one of its jobs, and the earliest
 -- finish time among the jobs whose graphs have not completed.

@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch
-from anvilmq_broker.domain.messages.flows import MergeFlow, RetryFlow
+from anvilmq_broker.domain.messages.flows import MergeFlow, NewNode, RetryFlow
 from anvilmq_broker.domain.messages.jobs import DeleteJob
 from anvilmq_broker.domain.messages.maintenance import Prune
-from anvilmq_broker.domain.queues import retention
-from tests.support import bundles
+from anvilmq_broker.domain.queues import limits, retention
+from tests.support import bundles, durable
 from tests.support.graphs import RunningGraph, add_graph, compiled_nodes, step, store_template
 from tests.support.rules import rule
 
@@ -18,6 +18,7 @@ HOUR = 3_600_000
 DAY = 24 * HOUR
 ITEMS = "items"
 """The queue of the loop's items. The graph's other jobs are in the default queue."""
+SEVEN_JOBS = pytest.mark.parametrize("bounds", [limits.Limits(max_flow_nodes=7)])
 
 
 def steps(**item_fields):
@@ -40,6 +41,16 @@ def run_until_approval(graph):
 def waiting_run(store, **item_fields):
     graph = add_graph(store, *steps(**item_fields))
     return graph, run_until_approval(graph)
+
+
+def called_graph(store):
+    store.add_one(name="caller")
+    root, *others = compiled_nodes(*steps())
+    call = [replace(root, key="call"), *others]
+    caller = store.start()
+    merged = store.send(MergeFlow(call, lease=bundles.lease(caller), call=True))
+    store.settle(durable.suspend(caller, durable.for_call("call")))
+    return RunningGraph(store, merged.nodes[0])
 
 
 def wait(store, duration_ms):
@@ -77,11 +88,7 @@ def test_steps_of_a_nested_template_outlive_their_default_retention(store):
 
 @rule("1.12")
 def test_called_graph_keeps_its_items(store):
-    store.add_one(name="caller")
-    root, *others = compiled_nodes(*steps())
-    call = [replace(root, key="call"), *others]
-    merged = store.send(MergeFlow(call, lease=bundles.lease(store.start()), call=True))
-    items = run_until_approval(RunningGraph(store, merged.nodes[0]))
+    items = run_until_approval(called_graph(store))
     wait(store, 3 * DAY)
     assert count_stored(store, items) == 2
 
@@ -218,3 +225,73 @@ def test_removing_a_job_outside_a_flow_runs_the_same_statements_beside_kept_jobs
     waiting_run(store)
     wait(store, 3 * DAY)
     assert set(statements_of_removal()) <= set(alone)
+
+
+@rule("5.6")
+@SEVEN_JOBS
+@pytest.mark.parametrize(
+    ("waited_ms", "items", "state"),
+    [(HOUR, 1, "waiting"), (HOUR, 2, "failed"), (2 * DAY, 3, "waiting"), (2 * DAY, 4, "failed")],
+)
+def test_items_past_their_default_retention_do_not_count_toward_the_size_limit(store, waited_ms, items, state):
+    graph = add_graph(
+        store,
+        step("first"),
+        step("load", "first", for_each=[1, 2], job={"queue": ITEMS}),
+        step("approve", "load", signal=0),
+        step("publish", "approve", for_each=list(range(items))),
+    )
+    run_until_approval(graph)
+    wait(store, waited_ms)
+    graph.signal("approve")
+    states = graph.states()
+    assert states.get("publish/0", states["publish"]) == state
+
+
+@rule("5.6")
+@SEVEN_JOBS
+def test_items_beyond_the_default_count_do_not_count_toward_the_size_limit(store):
+    graph = add_graph(
+        store,
+        step("first"),
+        step("load", "first", for_each=[1, 2], job={"queue": ITEMS}),
+        step("approve", "load", signal=0),
+        step("publish", "approve", for_each=[1, 2, 3]),
+    )
+    run_until_approval(graph)
+    for _ in range(10):
+        add_completed(store, retention.DEFAULT.max_completed // 10)
+    store.prune_all()
+    graph.signal("approve")
+    assert graph.states()["publish/2"] == "waiting"
+
+
+@rule("5.6")
+@SEVEN_JOBS
+def test_jobs_inside_an_expired_item_do_not_count_toward_the_size_limit(store):
+    store_template(store, "inner", step("work"), step("check", "work"))
+    graph = add_graph(
+        store,
+        step("load", for_each=[1], template="inner", max_failures=1),
+        step("approve", "load", signal=0),
+        step("publish", "approve", for_each=[1, 2, 3, 4]),
+    )
+    graph.complete("work")
+    graph.fail("check")
+    wait(store, 8 * DAY)
+    graph.signal("approve")
+    assert graph.states()["publish/3"] == "waiting"
+
+
+@rule("5.6")
+@pytest.mark.parametrize("bounds", [limits.Limits(max_flow_nodes=8)])
+def test_expired_items_of_a_called_graph_leave_room_for_the_next_call(store):
+    graph = called_graph(store)
+    run_until_approval(graph)
+    wait(store, 2 * DAY)
+    graph.signal("approve")
+    graph.complete("report")
+    # No pruning pass runs between the end of the graph and the handler's next call.
+    next_call = [NewNode(bundles.new_job(), key=key) for key in ("a", "b")]
+    merged = store.send(MergeFlow(next_call, lease=bundles.lease(store.start()), call=True))
+    assert len(merged.nodes) == 2

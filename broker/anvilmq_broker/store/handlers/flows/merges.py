@@ -17,7 +17,7 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.common import receipts, saving
+from anvilmq_broker.store.handlers.common import flow_sizes, receipts, saving
 from anvilmq_broker.store.handlers.durable import calls
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import creation
@@ -110,6 +110,8 @@ def _find_replay(tx: Transaction, target: Job, nodes: Nodes) -> list[JobRef | No
 
 def _check_size(tx: Transaction, target: Job, nodes: Nodes) -> Rejection | None:
     node_count, deepest = tx.db.run("flow_size", target.flow.number)[0] if target.flow else (1, 1)
+    if target.flow and node_count + len(nodes) > tx.limits.max_flow_nodes:
+        node_count -= flow_sizes.count_exempt(tx, target.flow.number)
     return flow.check_size(nodes, tx.limits, target.level or 1, node_count, deepest)
 
 

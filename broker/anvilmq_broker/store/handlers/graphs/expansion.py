@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.common import deadlocks
+from anvilmq_broker.store.handlers.common import deadlocks, flow_sizes
 from anvilmq_broker.store.handlers.graphs import creation, slots
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import graph_rows, template_rows, template_uses
@@ -47,6 +47,7 @@ class Expander:
         self._tx, self._effects = tx, effects
         self._find = cache(partial(template_uses.find_spec, tx.db))
         self._find_current = cache(partial(template_rows.find, tx.db))
+        self._count_exempt = cache(partial(flow_sizes.count_exempt, tx))
         self._sizes: dict[int, int] = {}
 
     def add_items(self, loop: Job, node: NewNode, values: Mapping[int, msgspec.Raw]) -> int:
@@ -166,7 +167,10 @@ class Expander:
         assert parent.flow is not None
         root = parent.flow.number
         size = self._sizes.get(root) or self._tx.db.run("flow_size", root)[0][0]
-        rejection = flow.check_growth(size - 1 + count, parent.level + levels, self._tx.limits)
+        new_size = size - 1 + count
+        if new_size > self._tx.limits.max_flow_nodes:
+            new_size -= self._count_exempt(root)
+        rejection = flow.check_growth(new_size, parent.level + levels, self._tx.limits)
         self._sizes[root] = size if rejection else size + count
         return rejection
 
