@@ -175,6 +175,11 @@ def graph_incomplete(job: Job) -> Rejection:
     return _wrong_state("JOB_STATE", job, problem, "job_id")
 
 
+def advise_retry_from(path: str) -> str:
+    """Return the remedy of retrying a graph from a step, in words that suit every client."""
+    return f"retry from step {path!r} (with `flow retry`, use --from {path})"
+
+
 def key_held(job: Job, holder: JobRef) -> Rejection:
     """Reject a retry because another job now holds the singleton key."""
     job_id = ids.encode(holder.created_ms, holder.number)

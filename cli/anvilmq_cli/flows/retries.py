@@ -105,7 +105,7 @@ async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
     else:
         # --from retries that step's job instead of the whole flow.
         root = (await step_lookup.fetch(admin, flow_id)).root
-        request = RetryJobRequest(job_id=step_lookup.named(root, options.first_step))
+        request = RetryJobRequest(job_id=step_lookup.to_retry(root, options.first_step))
     request.reset_attempts = options.reset_attempts
     await lost_files.check(admin, request, retry_from="use --from")
     if options.dry_run:

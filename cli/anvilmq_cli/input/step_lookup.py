@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from anvilmq import errors
 from anvilmq.tooling import flow_steps, job_reasons, proto_values
@@ -13,6 +13,8 @@ from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_SIGNAL, FlowTree, GetFlo
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
+
+_HAS_RUN: Final = ("completed", "failed", "cancelled")
 
 
 async def fetch(admin: Admin, job_id: str, *, from_root: bool = True) -> GetFlowResponse:
@@ -43,6 +45,20 @@ def named(root: FlowTree, name: str) -> str:
     return _find(root, name).job.job_id
 
 
+def to_retry(root: FlowTree, path: str) -> str:
+    """Return the job ID of a step to retry from. If it is missing, the error names the step around it."""
+    around = [
+        step
+        for step in all_steps(root)
+        if path.startswith(f"{step.path}.") and step.job.jobless and step.phase in _HAS_RUN
+    ]
+    advice = ""
+    if around:
+        innermost = max(around, key=lambda step: len(step.parents))
+        advice = f"; if it has been removed, use --from {innermost.path} to run it again"
+    return _find(root, path, advice).job.job_id
+
+
 def signal_target(root: FlowTree, path: str) -> tuple[str, str]:
     """Return the job ID and the signal name that reach a step."""
     return (named(root, path), path.rpartition(".")[2]) if "." in path else (root.job.job_id, path)
@@ -60,12 +76,13 @@ def undecided(root: FlowTree, name: str) -> str:
     return step.job.job_id
 
 
-def _find(root: FlowTree, name: str) -> flow_steps.FlowStep:
+def _find(root: FlowTree, name: str, advice: str = "") -> flow_steps.FlowStep:
     steps = all_steps(root)
     if (step := next((step for step in steps if step.path == name), None)) is None:
         known = ", ".join(step.path for step in steps[:20])
         raise exits.CommandExit(
-            exits.NOT_FOUND, f"error: the flow has no step {name!r}; its steps include {known}"
+            exits.NOT_FOUND,
+            f"error: the flow has no step {name!r}; its steps include {known}{advice}",
         )
     return step
 

@@ -68,7 +68,7 @@ def test_retry_without_the_files_is_refused_and_its_remedy_works(
     before = broker.jobs()
     result = shell.run(f"flow retry {flow_id} --from {refused}")
     assert (result.code, broker.jobs()) == (4, before)
-    assert error_of(result).endswith(f"start a new run, or use --from {remedy}")
+    assert error_of(result).removesuffix(")").endswith(f"use --from {remedy}")
     assert shell.run(f"flow retry {flow_id} --from {remedy}").out == f"retried from {remedy}\n"
 
 
@@ -92,4 +92,4 @@ def test_retry_of_the_step_by_its_id_is_refused_too(shell, broker):
 def test_plan_is_guessed_for_an_older_broker(shell, broker, monkeypatch):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
     flow_id = run(shell, broker, "site", 3)
-    assert error_of(shell.run(f"flow retry {flow_id} --from publish")).endswith("or use --from build")
+    assert error_of(shell.run(f"flow retry {flow_id} --from publish")).removesuffix(")").endswith("use --from build")

@@ -71,6 +71,14 @@ def test_flow_without_the_step_is_skipped_and_json_is_one_document(shell, flow_i
     assert result.err.startswith(f"error: skipped flow {other_id}: the flow has no step 'pay.1'")
 
 
+def test_retry_from_a_removed_item_names_its_loop(shell, broker, flow_id):
+    (paid,) = [job for job in broker.jobs() if job.node_key == "0"]
+    assert shell.run("job rm", paid.job_id).code == 0
+    result = shell.run(f"flow retry {flow_id} --from pay.0")
+    assert result.code == 3
+    assert result.err.endswith("; if it has been removed, use --from pay to run it again\n")
+
+
 def test_dry_run_by_filter_lists_the_runs_and_has_the_count_of_the_retry(shell, flow_id):
     plan = shell.run("job retry --queue mail --dry-run")
     assert re.fullmatch(

@@ -58,7 +58,7 @@ async def test_retry_without_the_files_of_a_deleted_workspace_is_refused(site):
     build, publish = re.findall(r'action="(/actions/retry-step\?[^"]+)"', page.text)
     refused = await site.http.post(f"{publish}&confirmed=1")
     assert refused.status_code == 409
-    assert "start a new run, or use --from build" in text_of(refused)
+    assert "start a new run, or retry from step 'build'" in text_of(refused)
     assert await site.claim(bundles.QUEUE) == []
     await confirm(site, await post(site, build))
     assert [job.name for job in await site.claim(bundles.QUEUE)] == ["build"]

@@ -47,7 +47,7 @@ async def test_retry_of_an_item_is_refused_once_its_siblings_are_gone_and_the_re
     await api.work(fail=["report"])
     await api.engine.advance(HOUR)
     message = await error_of(api, "RetryJob", job_id=await job_at(api, flow_id, "pay.2"))
-    assert message.endswith("to run those jobs again, use --from pay")
+    assert message.endswith("to run those jobs again, retry from step 'pay' (with `flow retry`, use --from pay)")
     response = await api.call("RetryJob", job_id=await job_at(api, flow_id, "pay"))
     assert response.warnings == ["step 'pay' also repeats 2 of its jobs that have been removed"]
     assert await api.work() == ["pay", "pay", "pay", "report"]
@@ -67,14 +67,14 @@ async def test_retry_of_a_step_that_reads_removed_items_is_refused(api):
     flow_id = await pay_with_one_failure(api, step("report", "pay", data="$(steps.pay.items)"), max_failures=1)
     await api.work(fail=["report"])
     await api.engine.advance(HOUR)
-    assert (await error_of(api, "RetryFlow", flow_id=flow_id)).endswith("use --from pay")
+    assert (await error_of(api, "RetryFlow", flow_id=flow_id)).endswith("use --from pay)")
 
 
 @rule("9.9")
 async def test_deleted_item_of_a_failed_loop_runs_again_only_if_the_retry_names_the_loop(api):
     flow_id = await pay_with_one_failure(api)
     await api.call("DeleteJob", job_id=await job_at(api, flow_id, "pay.0"))
-    assert (await error_of(api, "RetryFlow", flow_id=flow_id)).endswith("use --from pay")
+    assert (await error_of(api, "RetryFlow", flow_id=flow_id)).endswith("use --from pay)")
     await api.call("RetryJob", job_id=await job_at(api, flow_id, "pay"))
     assert await api.work() == ["pay", "pay"]
 
@@ -86,7 +86,7 @@ async def test_retry_inside_a_template_that_has_lost_a_step_names_the_template(a
     await api.work()
     await api.engine.advance(HOUR)
     message = await error_of(api, "RetryJob", job_id=await job_at(api, flow_id, "site.publish"))
-    assert message.endswith("use --from site")
+    assert message.endswith("use --from site)")
     await api.call("RetryJob", job_id=await job_at(api, flow_id, "site"))
     assert await api.work() == ["build", "publish"]
 
@@ -124,7 +124,7 @@ async def test_retry_is_refused_once_the_workspace_has_expired_and_its_remedy_wo
     await api.engine.advance(1_000)
     assert await error_of(api, "RetryFlow", flow_id=flow_id) == (
         "the retry needs files from a workspace that was kept for only 3600 seconds after its run ended; "
-        "start a new run, or use --from download"
+        "start a new run, or retry from step 'download' (with `flow retry`, use --from download)"
     )
     await api.call("RetryJob", job_id=await job_at(api, flow_id, "download"))
     assert await api.work() == ["download", "connect", "load"]
@@ -136,7 +136,7 @@ async def test_filter_skips_a_run_whose_workspace_has_expired(api):
     await api.engine.advance(HOUR)
     (run,) = (await api.call("RetryJobs", filter={"queue": QUEUE}, dry_run=True)).planned_runs
     assert run.flow_id == flow_id
-    assert run.skip_reason.endswith("use --from download")
+    assert run.skip_reason.endswith("use --from download)")
     assert (await api.call("RetryJobs", filter={"queue": QUEUE})).retried_count == 0
 
 
@@ -159,7 +159,7 @@ async def test_retry_warns_if_a_step_may_need_the_expired_workspace(api, last_st
     flow_id = await fail_after_download(api, last_step)
     await api.engine.advance(HOUR)
     (warning,) = (await api.call("RetryFlow", flow_id=flow_id)).warnings
-    assert warning.endswith("if a step fails because it needs the files, start a new run, or use --from download")
+    assert "if a step fails because it needs the files, start a new run, or retry from step 'download'" in warning
 
 
 @rule("9.9")
@@ -177,4 +177,4 @@ async def test_loop_with_removed_items_is_assumed_to_have_used_the_workspace_of_
     load_id = await job_at(api, flow_id, "load")
     await api.call("ReportProgress", job_id=load_id, progress_json='{"anvilmq.io/workspace": "a"}', without_lease=True)
     await api.engine.advance(HOUR)
-    assert (await error_of(api, "RetryJob", job_id=load_id)).endswith("use --from download")
+    assert (await error_of(api, "RetryJob", job_id=load_id)).endswith("use --from download)")

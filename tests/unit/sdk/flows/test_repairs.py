@@ -34,6 +34,27 @@ async def test_plan_names_the_steps_and_several_can_be_marked_as_done():
     assert sorted(paid) == ["ada", "bob", "cy"]
 
 
+async def test_graph_is_retried_from_a_step_through_the_handle_of_its_job():
+    app = Anvil()
+    calls = []
+
+    @app.job(queue="etl")
+    async def work(job, name: str) -> None:
+        calls.append(name)
+
+    graph = Graph()
+    download = graph.step("download", work, "download")
+    graph.step("load", work, "load", depends_on=[download])
+    async with testing.env(app):
+        flow = await app.add_flow(graph)
+        await flow.result()
+        tree = await flow.tree()
+        [step] = [node for node in tree.root.walk() if node.key == "download"]
+        await app.handle(step.id).retry()
+        await flow.result()
+    assert calls == ["download", "load", "download", "load"]
+
+
 async def test_next_run_starts_as_soon_as_a_handler_that_timed_out_has_stopped(caplog):
     app = Anvil()
     events = []

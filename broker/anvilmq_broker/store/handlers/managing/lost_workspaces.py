@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from enum import Enum, auto
 
-from anvilmq_broker.domain import ids
+from anvilmq_broker.domain import ids, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import UNRESOLVED, Job
 from anvilmq_broker.domain.messages.flows import NewNode
@@ -91,7 +91,7 @@ class _Workspace:
             return None
         remedy = "start a new run"
         if (step := self._find_step_that_repeats(writers)) is not None:
-            remedy += f", or use --from {self._graph.path_text(step)}"
+            remedy += f", or {rejections.advise_retry_from(self._graph.path_text(step))}"
         if has_completed:
             loss = "was deleted when its run succeeded"
         elif self._keep_s is not None:

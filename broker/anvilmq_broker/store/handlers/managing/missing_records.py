@@ -92,7 +92,7 @@ def _refuse(graph: GraphIndex, incomplete: int, target: Job) -> Rejection:
     return Rejection(
         "JOB_STATE",
         f"the retry needs jobs of step {path!r} that have been removed; "
-        f"start a new run, or to run those jobs again, use --from {path}",
+        f"start a new run, or to run those jobs again, {rejections.advise_retry_from(path)}",
     )
 
 
