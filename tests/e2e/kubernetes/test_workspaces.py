@@ -73,7 +73,7 @@ def test_late_retry_is_refused_instead_of_loading_an_empty_workspace(kubectl):
         flow = app.handle(flow_id)
 
         def wait_for_approval():
-            wait_until(lambda: plugin.jobs_of(app, flow_id)["approve"].started_at_ms, "the approval waits", pools.WAIT)
+            wait_until(lambda: plugin.jobs_of(app, flow_id)["approve"].started_at_ms, "the approval waits", 240)
 
         def items_of(loop_id):
             request = GetFlowRequest(job_id=loop_id, depth=1)
