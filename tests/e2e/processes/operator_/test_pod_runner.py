@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 
 import pytest
 
@@ -14,6 +15,8 @@ from anvilmq_operator.runner import program
 from anvilmq_operator.settings import Access
 from tests.e2e.processes.operator_ import runner_rig
 from tests.e2e.processes.operator_.runner_rig import LONG_AGO, RUNNING, SOON, TEMPLATE, WAIT, handle_is
+from tests.support.broker_process import BrokerProcess
+from tests.support.rules import rule
 from tests.support.waiting import until
 
 broker, rig = runner_rig.broker, runner_rig.rig
@@ -229,3 +232,20 @@ async def test_runner_that_stops_during_a_broker_restart_releases_its_job_instea
         await asyncio.sleep(dispatcher.FINAL_ACK_TIMEOUT_S * 2)
         await asyncio.to_thread(broker.start)
     assert await handle.state() == "waiting"
+
+
+@rule("1.24")
+async def test_pod_gets_no_restart_grace_period_and_still_completes(rig, tmp_path):
+    with BrokerProcess(tmp_path, settings={"ANVILMQ_RESTART_GRACE": "5m"}) as own_broker:
+        async with Anvil(own_broker.url) as app:
+            own_rig = runner_rig.Rig(rig.api, app, own_broker.url, rig.queue, tmp_path)
+            async with own_rig.runner():
+                handle = await own_rig.add(None, max_attempts=1)
+                job = await own_rig.next_job()
+                await asyncio.to_thread(own_broker.stop)
+                (line,) = [line for line in own_broker.log.read_text().splitlines() if "restart_grace_stored" in line]
+                assert json.loads(line)["workers"] == 1
+                assert json.loads(line)["leases"] == 0
+                await asyncio.to_thread(own_broker.start)
+                own_rig.complete(job, "1")
+                assert await handle.result(timeout=WAIT) == 1
