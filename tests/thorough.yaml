@@ -225,7 +225,7 @@ ordinary-user:
 
 busy-future:
   tests: The unit tests on Python 3.11 and 3.14, beside four busy processes and five years ahead
-  needs: [Debian, micromamba]
+  needs: [a C compiler, micromamba]
   run:
     - make unit JOBS=0 ARGS=tests/e2e/platforms/test_busy_future.py
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.platforms import source_archive
-from tests.support import debian
 
 pytestmark = pytest.mark.timeout(source_archive.TIMEOUT_S)
 
@@ -27,11 +26,11 @@ def _busy_machine():
 
 @pytest.fixture(scope="module")
 def future(tmp_path_factory):
-    """Return the settings with which libfaketime moves the wall clock five years ahead."""
-    prefix = tmp_path_factory.mktemp("faketime")
-    debian.unpack("libfaketime", prefix)
-    [library] = prefix.rglob("libfaketimeMT.so.1")
-    return {"LD_PRELOAD": str(library), "FAKETIME": "+5y", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    """Return the settings that move the wall clock five years ahead."""
+    library = tmp_path_factory.mktemp("clock") / "future_clock.so"
+    source = Path(__file__).with_name("future_clock.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, source, "-ldl"], check=True)
+    return {"LD_PRELOAD": str(library)}
 
 
 def year(environment):
