@@ -26,7 +26,7 @@ TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench e
 # These directories of tests/e2e, and the tests in the three lists below them, have their own targets.
 # `make test` runs every other test.
 SEPARATE_SUITES := celery dashboard dbos disk docs extras failover go images kubernetes local monitoring mysql node openapi platforms \
-	postgres release s3 temporal
+	postgres proxies release s3 temporal
 PROCESS_TESTS := $(addprefix tests/e2e/,processes cli fuzz grpc) tests/compatibility/test_suspended_handlers.py
 RELEASED_DATA_TESTS := tests/compatibility/test_data.py
 SLOW_TESTS := $(filter tests/%,$(shell cat tests/slow.txt))

@@ -94,6 +94,15 @@ node:
     - make e2e-node
     - DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=$RANDOM make e2e-node ARGS="-k 'both_sides and bullmq-programs'"
 
+proxies:
+  tests: Both SDKs behind nginx, HAProxy and Traefik, across restarts, dropped connections and large results
+  needs: [Debian, micromamba, Node.js]
+  run:
+    - npm ci --prefix clients/node --ignore-scripts --no-audit --no-fund && npm run build --prefix clients/node
+    - $BIN/python -m tests.support.nginx
+    - $BIN/python -m tests.e2e.proxies.servers
+    - make unit JOBS=4 ARGS=tests/e2e/proxies
+
 celery-versions:
   tests: The scenarios that CI runs, on each older supported version of Celery
   needs: [the Git history, micromamba]

@@ -36,6 +36,8 @@ MatchedBy = Literal["receipt", "deduplication", "custom_id"]
 LAST_RESPONSE_S: Final = 1.0
 """Time allowed for the response that reports a job's state when a wait times out."""
 POLL_S: Final = 60.0
+_HEALTHY_POLL_S: Final = 5.0
+"""A poll that fails after this long has probably met a proxy's timeout, which is not an outage."""
 """Maximum duration of one WaitJob long poll."""
 MATCHED_BY: Final[dict[int, MatchedBy]] = {
     types_pb2.MATCHED_BY_RECEIPT: "receipt",
@@ -440,13 +442,15 @@ async def _wait(client: Client, job_id: str, timeout_s: float | None) -> types_p
         request = job_service_pb2.WaitJobRequest(
             job_id=job_id, wait_ms=math.ceil(wait_s * 1_000), view=types_pb2.JOB_VIEW_FULL
         )
+        sent_at = client.clock.monotonic()
         try:
             response = await Admin(client.transport()).wait_job(
                 request, timeout_s=min(wait_s + CALL_S, remaining_s + LAST_RESPONSE_S)
             )
         except errors.CallError as error:
             now = client.clock.monotonic()
-            outage_started_at = now if outage_started_at is None else outage_started_at
+            if outage_started_at is None or now - sent_at >= _HEALTHY_POLL_S:
+                outage_started_at = now
             pause_s = retry.delay_s(now - outage_started_at, client.rng(), error)
             if not retry.is_transient(error):
                 raise

@@ -56,6 +56,11 @@ class Stream:
         self.closed = False
         self.responses = asyncio.Queue()
         self.edits = deque()
+        self.is_silent = False
+
+    def silence(self):
+        """Discard the broker's responses from now on, while other calls keep working."""
+        self.is_silent = True
 
     def inject(self, response):
         """Send the client an extra response. An exception breaks the stream, and None ends it."""
@@ -70,6 +75,7 @@ class FaultyTransport:
         calls: Every unary request and stream frame, in order.
         streams: Every stream that the client tried to open.
         down: An error to raise for every new call, or None.
+        silences_new_streams: Whether each new stream discards its responses.
         reconnected: Set this event to end the client's reconnect backoff early.
     """
 
@@ -79,6 +85,7 @@ class FaultyTransport:
         self.calls = []
         self.streams = []
         self.down = None
+        self.silences_new_streams = False
         self.reconnected = asyncio.Event()
         self.closed = False
         self._faults = defaultdict(deque)
@@ -142,6 +149,7 @@ class FaultyTransport:
 
     async def stream(self, method, requests):
         stream = Stream()
+        stream.is_silent = self.silences_new_streams
         self.streams.append(stream)
         async with aclosing(requests):
             self._check_connection()
@@ -197,7 +205,8 @@ class FaultyTransport:
                     if stream.edits:
                         stream.edits.popleft()(response)
                     await self._wait_for_release()
-                    stream.inject(response)
+                    if not stream.is_silent:
+                        stream.inject(response)
         except Exception as error:  # noqa: BLE001 - raised again in the client
             stream.inject(error)
         stream.inject(None)

@@ -40,18 +40,26 @@ async def proxy(directory, upstream, prefix, token):
 
 def grpc_proxy(directory, upstream, directives=""):
     """Forward gRPC calls to `upstream`, and provide the proxy's address."""
-    return _serving(directory, "http2", f"location / {{ grpc_pass grpc://{upstream}; {directives} }}")
+    return _serving(directory, "http2", grpc_location(upstream, directives))
+
+
+def grpc_location(upstream, directives=""):
+    return f"location / {{ grpc_pass grpc://{upstream}; {directives} }}"
+
+
+def configure(directory, port, protocol, location):
+    """Write a configuration file, and return the command that serves it."""
+    assert find_binary(), "install nginx"
+    (directory / "nginx.conf").write_text(_CONFIG.format(port=port, protocol=protocol, location=location))
+    return [find_binary(), "-e", "stderr", "-p", directory, "-c", "nginx.conf"]
 
 
 @contextlib.asynccontextmanager
 async def _serving(directory, protocol, location):
-    assert find_binary(), "install nginx"
     (port,) = free_ports(1)
-    (directory / "nginx.conf").write_text(_CONFIG.format(port=port, protocol=protocol, location=location))
-    command = [find_binary(), "-e", "stderr", "-p", directory, "-c", "nginx.conf"]
-    with subprocess.Popen(command) as process:  # noqa: ASYNC220
+    with subprocess.Popen(configure(directory, port, protocol, location)) as process:  # noqa: ASYNC220
         try:
-            while not await _is_listening(port):
+            while not await is_listening(port):
                 assert process.poll() is None
                 await asyncio.sleep(0.05)
             yield f"127.0.0.1:{port}"
@@ -59,7 +67,7 @@ async def _serving(directory, protocol, location):
             process.kill()
 
 
-async def _is_listening(port):
+async def is_listening(port):
     try:
         _, writer = await asyncio.open_connection("127.0.0.1", port)
     except OSError:

@@ -6,10 +6,12 @@ import (
 	"context"
 	"os"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
 )
 
 // Connect reads ANVILMQ_URL, ANVILMQ_CA_FILE and ANVILMQ_TOKEN_FILE. Calls wait for a broker that is restarting.
@@ -29,6 +31,8 @@ func Connect() (*grpc.ClientConn, error) {
 		grpc.WithTransportCredentials(transport),
 		grpc.WithPerRPCCredentials(tokenFile(os.Getenv("ANVILMQ_TOKEN_FILE"))),
 		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)),
+		// Without pings, calls keep using a connection that the network has silently dropped.
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 	)
 }
 

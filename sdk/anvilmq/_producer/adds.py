@@ -3,9 +3,9 @@
 Only one frame is in flight at a time, so jobs are added in call order. Jobs that arrive in the
 meantime form the next frame, and no batching timer is needed.
 
-If the stream breaks, the frame is resent unchanged with the same sequence number. The broker
-recognizes it and replays its response. A frame is dropped once all of its callers have stopped
-waiting.
+If the stream breaks or falls silent, the frame is resent unchanged with the same sequence number.
+The broker recognizes it and replays its response. A frame is dropped once all of its callers have
+stopped waiting.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from anvilmq._producer.entries import (
 from anvilmq._transport import Transport, retry, threads
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io
+from anvilmq._transport.silence import SilenceWatch
 from anvilmq_proto.v1 import job_service_pb2
 
 _log = logging.getLogger("anvilmq.adds")
@@ -50,6 +51,7 @@ class _StreamState(msgspec.Struct):
 
     in_flight: Frame | None = None
     responded: bool = False
+    silence_error: errors.CallError | None = None
 
 
 class AddBatcher:
@@ -70,6 +72,9 @@ class AddBatcher:
         self._frame: Frame | None = None
         self._stream_state: _StreamState | None = None
         self._stream: asyncio.Task[errors.AnvilError] | None = None
+        self._silence = SilenceWatch(
+            io.clock, upload_bytes=self._frame_bytes, on_silence=self._on_silence
+        )
         self._runner: asyncio.Task[None] | None = None
         self._waking: asyncio.AbstractEventLoop | None = None
         self._wakeup = asyncio.Event()
@@ -270,17 +275,24 @@ class AddBatcher:
             self._stream.cancel()
             await asyncio.wait([self._stream])
             self._stream_state = None
-        return (
-            self._stream.result()
-            if not self._stream.cancelled()
-            else _unavailable("unknown", "the broker did not respond")
-        )
+            self._silence.stop()
+        if not self._stream.cancelled():
+            return self._stream.result()
+        return state.silence_error or _unavailable("unknown", "the broker did not respond")
+
+    def _frame_bytes(self) -> int:
+        return 0 if self._frame is None else self._frame.message.ByteSize()
+
+    def _on_silence(self, error: errors.CallError) -> None:
+        if self._stream_state is not None and self._stream is not None:
+            self._stream_state.silence_error = error
+            self._stream.cancel()
 
     async def _read(self, state: _StreamState) -> errors.AnvilError:
         try:
-            async with aclosing(
-                self._connect().stream(ADD_STREAM, self._write(state))
-            ) as responses:
+            transport = self._connect()
+            self._silence.start(transport)
+            async with aclosing(transport.stream(ADD_STREAM, self._write(state))) as responses:
                 async for response in responses:
                     self._on_response(state, response)
         except errors.AnvilError as error:
@@ -299,6 +311,7 @@ class AddBatcher:
             assert frame is not None
             if frame.first_sent_at is None:
                 frame.first_sent_at = self._clock.monotonic()
+            self._silence.expect_response()
             yield frame.message
 
     def _has_frame(self) -> bool:
@@ -317,6 +330,7 @@ class AddBatcher:
     def _on_response(
         self, state: _StreamState, response: job_service_pb2.AddJobStreamResponse
     ) -> None:
+        self._silence.responded()
         frame, state.in_flight = state.in_flight, None
         if not state.responded:
             state.responded = True

@@ -45,6 +45,7 @@ class BaseChannel(abc.ABC):
         self._settings = settings
         self._token = settings.token or _read_token(settings)
         self._closed = False
+        self._has_reached_broker = False
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
         token, deadline = self._token, time.monotonic() + timeout_s

@@ -80,6 +80,7 @@ class Channel(base.BaseChannel):
         writer = asyncio.create_task(_write(call, requests)) if method.client_streaming else None
         try:
             while (response := await call.read()) is not aio.EOF:
+                self._has_reached_broker = True
                 yield cast("Resp", response)
         except aio.AioRpcError as error:
             _release_call(error)
@@ -172,6 +173,7 @@ class Channel(base.BaseChannel):
             raise
         finally:
             self._active_calls -= 1
+        self._has_reached_broker = True
         return cast("Resp", response)
 
     def _raise_if_closed(self) -> None:
@@ -204,7 +206,9 @@ class Channel(base.BaseChannel):
         return stub
 
     def _failure(self, error: aio.AioRpcError) -> errors.CallError:
-        failure = _read_failure(error, self._settings.address)
+        failure = _read_failure(
+            error, self._settings.address, has_reached_broker=self._has_reached_broker
+        )
         self._reload_rejected_token(failure)
         if self._failed_at is None and isinstance(failure, errors.Unavailable):
             self._failed_at = time.monotonic()
@@ -286,10 +290,16 @@ async def _final_status(call: Any, error: aio.AioRpcError) -> aio.AioRpcError:
     )
 
 
-def _read_failure(error: aio.AioRpcError, address: str) -> errors.CallError:
+def _read_failure(
+    error: aio.AioRpcError, address: str, *, has_reached_broker: bool = False
+) -> errors.CallError:
     status = next(
         (value for key, value in error.trailing_metadata() or () if key == _DETAILS), None
     )
     return failures.to_error(
-        address, error.code().value[0], error.details() or "", cast("bytes | None", status)
+        address,
+        error.code().value[0],
+        error.details() or "",
+        cast("bytes | None", status),
+        has_reached_broker=has_reached_broker,
     )

@@ -61,6 +61,7 @@ class FallbackChannel(base.BaseChannel):
         try:
             while (response := await responses.get()) is not None:
                 responses.task_done()
+                self._has_reached_broker = True
                 yield response
             self._result(call)
         finally:
@@ -98,6 +99,7 @@ class FallbackChannel(base.BaseChannel):
             response = await stream.recv_message()
         if response is None:
             raise errors.Unavailable(f"{self._settings.address}: the call ended without a response")
+        self._has_reached_broker = True
         return response
 
     async def _run_stream(
@@ -140,7 +142,11 @@ class FallbackChannel(base.BaseChannel):
                 yield stream
         except GRPCError as error:
             failure = failures.to_error(
-                self._settings.address, error.status.value, error.message or "", error.details
+                self._settings.address,
+                error.status.value,
+                error.message or "",
+                error.details,
+                has_reached_broker=self._has_reached_broker,
             )
             self._reload_rejected_token(failure)
             raise failure from error

@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
 
 from anvilmq._jobs.attempts import COMPLETED, Attempt
+from anvilmq._worker import resending
 from anvilmq._worker.leases import Lease
 from anvilmq._worker.step_saves import StepSaves
 from anvilmq_proto.v1 import types_pb2 as types
@@ -81,6 +82,7 @@ class FrameBuffer:
         self.waivers: list[str] = []
         """The tokens of leases that need no restart grace period, until they have been sent."""
         self.steps = StepSaves()
+        self.pacing = resending.Pacing()
         self._seq = 0
         self._settlements: deque[PendingSettlement] = deque()
         self._unacknowledged: dict[int, tuple[float, list[PendingSettlement]]] = {}
@@ -145,11 +147,7 @@ class FrameBuffer:
                 yield from self._final_report_frames()
                 continue
             frame = wire.WorkRequest()
-            # Step results go first, because a settlement ends their lease.
-            if self.steps.unsent:
-                free_bytes = self.steps.put_into(frame, self.frame_bytes - _ENTRY_BYTES)
-            else:
-                free_bytes = self._put_settlements(frame, now, self.frame_bytes - _ENTRY_BYTES)
+            free_bytes = self._put_batch(frame, now)
             if unsent_credits:
                 frame.credits.extend(unsent_credits)
                 unsent_credits = ()
@@ -170,7 +168,31 @@ class FrameBuffer:
 
     def acknowledge(self, seq: int) -> tuple[float, list[PendingSettlement]] | None:
         """Remove settlement batch `seq` and return its send time and contents, or None if it is unknown."""
+        self._record_stored()
         return self._unacknowledged.pop(seq, None)
+
+    def acknowledge_steps(self, response: wire.SaveStepsResponse) -> None:
+        self._record_stored()
+        self.steps.acknowledge(response)
+
+    @property
+    def oldest_batch_bytes(self) -> int:
+        """How much must reach the broker before its next acknowledgement."""
+        return sum(self._sizes_in_flight[:1]) + sum(self.steps.sizes_in_flight[:1])
+
+    @property
+    def is_jammed(self) -> bool:
+        """Whether the worker has results that several streams in a row have failed to store."""
+        return self.pacing.is_jammed and (self._has_unsent_batch or self._has_batch_in_flight)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether pacing holds back results, so that more jobs would only lengthen their queue."""
+        if not self.pacing.is_active:
+            return False
+        if self.is_jammed:
+            return True
+        return _total_size(self._settlements) > resending.BATCH_BYTES
 
     @property
     def awaits_acknowledgement(self) -> bool:
@@ -185,6 +207,7 @@ class FrameBuffer:
 
     def disconnected(self) -> None:
         """Requeue unacknowledged settlements in their original order, and discard renewals and pings."""
+        self.pacing.disconnected(sum(self._sizes_in_flight) + sum(self.steps.sizes_in_flight))
         for seq in sorted(self._unacknowledged, reverse=True):
             self._settlements.extendleft(reversed(self._unacknowledged[seq][1]))
         self._unacknowledged.clear()
@@ -200,10 +223,28 @@ class FrameBuffer:
         self._unreported[token] = report
         return report
 
+    def _record_stored(self) -> None:
+        self.pacing.stored(self.oldest_batch_bytes if self.pacing.is_active else 0)
+
+    @property
+    def _sizes_in_flight(self) -> list[int]:
+        return [_total_size(batch) for _, batch in self._unacknowledged.values()]
+
+    @property
+    def _has_unsent_batch(self) -> bool:
+        return bool(self._settlements or self.steps.unsent)
+
+    @property
+    def _has_batch_in_flight(self) -> bool:
+        return bool(self._unacknowledged) or self.steps.awaits_acknowledgement
+
+    @property
+    def _must_hold_batches(self) -> bool:
+        return self.pacing.is_active and (self.pacing.is_paused or self._has_batch_in_flight)
+
     def _has_pending(self, now: float) -> bool:
         if (
-            self._settlements
-            or self.steps.unsent
+            (self._has_unsent_batch and not self._must_hold_batches)
             or self._renewals
             or self.waivers
             or self._drain
@@ -213,6 +254,18 @@ class FrameBuffer:
         return bool(self._unreported) and any(
             report.next_at <= now for report in self._unreported.values()
         )
+
+    def _put_batch(self, frame: wire.WorkRequest, now: float) -> int:
+        """Move step results or settlements into the frame, and return the remaining bytes."""
+        free_bytes = self.frame_bytes - _ENTRY_BYTES
+        if self._must_hold_batches:
+            return free_bytes
+        if self.pacing.is_active:
+            free_bytes = min(free_bytes, resending.BATCH_BYTES)
+        # Step results go first, because a settlement ends their lease.
+        if self.steps.unsent:
+            return self.steps.put_into(frame, free_bytes)
+        return self._put_settlements(frame, now, free_bytes)
 
     def _put_settlements(self, frame: wire.WorkRequest, now: float, free_bytes: int) -> int:
         """Move settlements into the frame and return the remaining bytes. The first is included regardless of size."""
@@ -273,6 +326,10 @@ class FrameBuffer:
             _put_report(frame, report)
         self._final_reports = []
         yield frame, (0, [])
+
+
+def _total_size(settlements: Iterable[PendingSettlement]) -> int:
+    return sum(pending.size + _ENTRY_BYTES for pending in settlements)
 
 
 def _put_report(frame: wire.WorkRequest, report: _Report) -> None:

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable
+from typing import Final
 
 from anvilmq import errors
 from anvilmq._transport import retry
 
 _log = logging.getLogger("anvilmq.session")
+
+MAX_LOGGED_CAUSES: Final = 20
+"""The limit for one outage, in case a proxy words each of its errors differently."""
 
 
 class Reconnect:
@@ -21,7 +26,7 @@ class Reconnect:
         self._broken_since: float | None = None
         self._auth_failures = 0
         self._opened_once = False
-        self._logged_codes = set[int]()
+        self._logged_causes = set[tuple[int, str]]()
 
     def opened(self, now: float) -> None:
         """Reset the backoff after a session opens."""
@@ -30,7 +35,7 @@ class Reconnect:
         self._broken_since = None
         self._auth_failures = 0
         self._opened_once = True
-        self._logged_codes.clear()
+        self._logged_causes.clear()
 
     def go_away_delay_s(self) -> float:
         """Return a random delay, so that workers asked to reconnect do not all do so at once."""
@@ -42,24 +47,32 @@ class Reconnect:
             raise error
         if self._broken_since is None:
             self._broken_since = now
-        # The cause can change during an outage, as when a restarted broker refuses the token.
-        if error.code not in self._logged_codes:
-            self._logged_codes.add(error.code)
-            _log.warning("session_broken: %s", error, extra={"reason": error.reason})
+        self._log_new_cause(error)
         self.reconnects += 1
         if isinstance(error, errors.Unauthenticated):
             self._auth_failures += 1
         return retry.delay_s(now - self._broken_since, self._rng(), error)
+
+    def _log_new_cause(self, error: errors.CallError) -> None:
+        """Log each cause once per outage. A refused connection can give way to a TLS error."""
+        # Durations, ports and addresses vary between occurrences of one cause.
+        cause = (error.code, re.sub(r"\d+", "", str(error)))
+        if cause not in self._logged_causes and len(self._logged_causes) < MAX_LOGGED_CAUSES:
+            self._logged_causes.add(cause)
+            _log.warning("session_broken: %s", error, extra={"reason": error.reason})
 
     def _is_fatal(self, error: errors.CallError) -> bool:
         """Return whether reconnecting cannot help.
 
         Once the worker has connected, it retries authentication and authorization errors, because a
         token rotation may be in progress. Before that, they are fatal, except that a rejected token
-        gets one retry with the reloaded token file.
+        gets one retry with the reloaded token file. It also retries an UNIMPLEMENTED that has no
+        reason, which comes from a proxy that has lost its route.
         """
         if isinstance(error, errors.Unauthenticated):
             return not self._opened_once and self._auth_failures > 0
         if isinstance(error, errors.PermissionDenied):
             return not self._opened_once
-        return isinstance(error, (errors.Unimplemented, errors.InvalidArgument))
+        if isinstance(error, errors.Unimplemented):
+            return not self._opened_once or bool(error.reason)
+        return isinstance(error, errors.InvalidArgument)

@@ -15,9 +15,10 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
-from anvilmq._transport import Transport, method, retry, waiters
+from anvilmq._transport import Transport, failures, method, retry, waiters
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io, Reply
+from anvilmq._transport.silence import SilenceWatch
 from anvilmq._worker.frames import FrameBuffer, PendingSettlement
 from anvilmq._worker.leases import Lease, LeaseTable
 from anvilmq._worker.pools import Slots
@@ -32,7 +33,8 @@ _log = logging.getLogger("anvilmq.session")
 WORK: Final = method("WorkerService", "Work", wire.WorkRequest, wire.WorkResponse)
 
 OPEN_TIMEOUT_S: Final = 10.0
-"""Time allowed for the broker to accept a new session."""
+"""Time allowed for the broker to accept a new session. It doubles while the broker is too slow."""
+MAX_OPEN_TIMEOUT_S: Final = 40.0
 PING_EVERY_S: Final = 10.0
 """Ping interval to use if the broker does not specify one."""
 MISSED_PINGS: Final = 3
@@ -83,7 +85,7 @@ class _StreamState(msgspec.Struct, eq=False):
     ended: bool = False
     go_away_received: bool = False
     reader: asyncio.Task[None] | None = None
-    abort_reason: str = ""
+    abort_error: errors.CallError | None = None
     """Why the worker closed the stream, if it did."""
 
 
@@ -125,6 +127,12 @@ class Session:
         self._listener = listener
         self._buffer = FrameBuffer()
         self._stream: _StreamState | None = None
+        self._open_timeout_s = OPEN_TIMEOUT_S
+        self._silence = SilenceWatch(
+            io.clock,
+            upload_bytes=lambda: self._buffer.oldest_batch_bytes,
+            on_silence=self._abort_stream,
+        )
         self._inbox: deque[Callable[[], None] | tuple[Attempt, AttemptResult]] = deque()
         self._flush_scheduled = False
         self._batching = False
@@ -201,7 +209,8 @@ class Session:
     @property
     def ready(self) -> bool:
         """Whether the session is open and accepting jobs."""
-        return self._stream is not None and self._stream.opened and not self._buffer.draining
+        is_open = self._stream is not None and self._stream.opened
+        return is_open and not self._buffer.draining and not self._buffer.is_jammed
 
     @property
     def unsettled(self) -> int:
@@ -234,7 +243,7 @@ class Session:
         """Replace the stream, which withdraws its unused credit. The leases are kept."""
         if self._stream is not None:
             self._stream.go_away_received = True
-            self._abort_stream("the worker withdrew its credit")
+            self._abort_stream(errors.Unavailable("the worker withdrew its credit"))
 
     def set_pools(self, pools: Sequence[Slots]) -> None:
         """Declare other pools, which needs a new stream."""
@@ -279,7 +288,7 @@ class Session:
         """Run one stream until it ends, and return the delay before reconnecting."""
         now = self._clock.monotonic()
         stream = self._stream = _StreamState(
-            wake=asyncio.Event(), last_received_at=now, ping_at=now + OPEN_TIMEOUT_S
+            wake=asyncio.Event(), last_received_at=now, ping_at=now + self._open_timeout_s
         )
         stream.reader = asyncio.create_task(self._read(stream))
         try:
@@ -297,6 +306,7 @@ class Session:
     async def _read(self, stream: _StreamState) -> None:
         transport = await self._connect()
         self._schedule_timer()
+        self._silence.start(transport)
         async with aclosing(transport.stream(WORK, self._write(stream))) as responses:
             async for response in responses:
                 self._on_response(stream, response)
@@ -305,6 +315,7 @@ class Session:
 
     async def _write(self, stream: _StreamState) -> AsyncIterator[wire.WorkRequest]:
         stream.open_sent_at = self._clock.monotonic()
+        self._silence.expect_response()
         yield self._open_frame()
         while True:
             await stream.wake.wait()
@@ -318,6 +329,8 @@ class Session:
                     return
                 if leases:
                     self.leases.renewing(seq, list(leases), now)
+                if leases or _needs_response(frame):
+                    self._silence.expect_response()
                 self._update_batching()
                 yield frame
             if stream.ended:
@@ -349,7 +362,7 @@ class Session:
         return frame
 
     def _credits(self) -> list[wire.Credit]:
-        if self._buffer.draining:
+        if self._buffer.draining or self._buffer.is_behind:
             return []
         grants, jobs_left = [], self._jobs_left()
         for slots in self._pools.values():
@@ -365,12 +378,18 @@ class Session:
     def _on_response(self, stream: _StreamState, response: wire.WorkResponse) -> None:
         """Process the parts of a frame in field order, as the protocol requires."""
         now = stream.last_received_at = self._clock.monotonic()
+        self._silence.responded()
         if not stream.opened:
             self._on_opened(stream, response.opened, now)
+        is_paced = self._buffer.pacing.is_active
         for result in response.settled:
             self._on_settled(result, now)
         for saved in response.saved:
-            self._buffer.steps.acknowledge(saved)
+            self._buffer.acknowledge_steps(saved)
+        if self._buffer.pacing.is_paused and response.HasField("pong"):
+            self._buffer.pacing.is_paused = False
+        if is_paced:
+            self.wake()  # The next batch may have been waiting for this response.
         if response.deliveries:
             self._on_deliveries(response.deliveries, now)
         self._update_batching()
@@ -408,6 +427,7 @@ class Session:
         self, stream: _StreamState, opened: wire.WorkResponse.Opened, now: float
     ) -> None:
         stream.opened = True
+        self._open_timeout_s = OPEN_TIMEOUT_S
         stream.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
         stream.ping_at = now + stream.ping_every_s
         self._buffer.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
@@ -420,6 +440,12 @@ class Session:
         ]
         self._on_interrupts(opened.interrupts)
         self.reconnect.opened(now)
+        if self._buffer.is_jammed:
+            _log.error(
+                "session_jammed: several sessions in a row have stored no result, so the worker "
+                "takes no more jobs. %s",
+                failures.STREAM_LIMIT_REMEDY,
+            )
         self._schedule_timer()
         stream.wake.set()
 
@@ -685,24 +711,31 @@ class Session:
 
     def _ping(self, stream: _StreamState, now: float) -> None:
         if not stream.opened:
-            self._abort_stream(f"the broker did not respond within {OPEN_TIMEOUT_S:g} s")
+            self._abort_unresponsive(
+                f"the broker did not respond within {self._open_timeout_s:g} s"
+            )
+            self._open_timeout_s = min(2 * self._open_timeout_s, MAX_OPEN_TIMEOUT_S)
         elif now - stream.last_received_at > stream.ping_every_s * MISSED_PINGS:
-            self._abort_stream(
+            self._abort_unresponsive(
                 f"no response from the broker for {now - stream.last_received_at:.0f} s"
             )
         else:
             self._buffer.ping(self._clock.now_ms())
         stream.ping_at = now + stream.ping_every_s
 
-    def _abort_stream(self, reason: str) -> None:
+    def _abort_unresponsive(self, problem: str) -> None:
+        self._abort_stream(errors.Unavailable(f"{problem}. {failures.NO_RESPONSE_REMEDY}"))
+
+    def _abort_stream(self, error: errors.CallError) -> None:
         if (stream := self._stream) is not None and stream.reader is not None:
-            stream.abort_reason = stream.abort_reason or reason
+            stream.abort_error = stream.abort_error or error
             stream.reader.cancel()
 
     def _disconnected(self, stream: _StreamState) -> None:
         stream.ended = True
         stream.wake.set()
         self._stream = None
+        self._silence.stop()
         self._to_renew.clear()
         self._buffer.disconnected()
         self._batching = False
@@ -721,11 +754,17 @@ class Session:
 
 def _failure(stream: _StreamState, ended: object) -> errors.CallError:
     """Convert the reader's result to a CallError. Raise any other exception."""
-    if stream.abort_reason or ended is None:
-        return errors.Unavailable(stream.abort_reason or "the broker closed the session")
+    if stream.abort_error is not None:
+        return stream.abort_error
+    if ended is None:
+        return errors.Unavailable("the broker closed the session")
     if isinstance(ended, BaseException) and not isinstance(ended, errors.CallError):
         raise ended
     return cast("errors.CallError", ended)
+
+
+def _needs_response(frame: wire.WorkRequest) -> bool:
+    return frame.HasField("settle") or frame.HasField("save") or frame.HasField("ping")
 
 
 def _cause(interrupt: wire.Interrupt) -> Cause:

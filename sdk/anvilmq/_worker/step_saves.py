@@ -32,6 +32,15 @@ class StepSaves:
         self._sent: dict[int, list[PendingStep]] = {}
         self._seq = 0
 
+    @property
+    def awaits_acknowledgement(self) -> bool:
+        return bool(self._sent)
+
+    @property
+    def sizes_in_flight(self) -> list[int]:
+        """The size of each unacknowledged batch in bytes, oldest first."""
+        return [sum(pending.step.ByteSize() for pending in batch) for batch in self._sent.values()]
+
     def put_into(self, frame: wire.WorkRequest, free_bytes: int) -> int:
         """Move results into the frame, and return the remaining bytes."""
         batch: list[PendingStep] = []

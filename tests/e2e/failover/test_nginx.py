@@ -35,7 +35,7 @@ async def test_stream_that_the_proxy_resets_logs_the_remedy_and_loses_nothing(br
 
 
 async def test_no_stream_breaks_with_the_guides_setting(broker, tmp_path, caplog):
-    (directive,) = re.findall("`(client_max_body_size.*?)`", (ROOT / "docs/howto/high-availability.md").read_text())
+    (directive,) = re.findall("`(client_max_body_size.*?)`", (ROOT / "docs/howto/run-the-broker.md").read_text())
     async with nginx.grpc_proxy(tmp_path, broker.url, directive) as address, Anvil(address) as app:
 
         @app.job(queue="large")
@@ -47,3 +47,19 @@ async def test_no_stream_breaks_with_the_guides_setting(broker, tmp_path, caplog
         async with Worker(app):
             assert [await handle.result(timeout="2m") for handle in handles] == [PAYLOAD] * COUNT
     assert "broken" not in caplog.text
+
+
+@pytest.mark.parametrize("transport", ["grpcio", "grpclib"])
+async def test_404_is_temporary_once_a_broker_has_responded(broker, tmp_path, monkeypatch, transport):
+    monkeypatch.setenv("ANVILMQ_TRANSPORT", transport)
+    no_route = tmp_path / "no-route"
+    directive = f"if (-f {no_route}) {{ return 404; }}"
+    async with nginx.grpc_proxy(tmp_path, broker.url, directive) as address:
+        async with Anvil(address) as app:
+            await app.queue("routed").jobs()
+            no_route.touch()
+            with pytest.raises(errors.Unavailable, match="no route"):
+                await app.ref("routed", "echo").add("", timeout="2s")
+        async with Anvil(address) as app:
+            with pytest.raises(errors.Unimplemented, match="not an AnvilMQ broker"):
+                await app.queue("routed").jobs()

@@ -1,6 +1,7 @@
 """Runs the TypeScript tests in clients/node/test against real brokers."""
 
 import asyncio
+import datetime as dt
 import json
 
 import pytest
@@ -51,6 +52,19 @@ def test_fetch_errors_form_one_group_per_cause(broker_url):
         groups = app.queue("fetch").error_groups_sync()
     causes = ["dropped", "garbled", "refused", "slow-mail", "slow-payments", "socket-cache", "socket-database"]
     assert sorted((group.names, group.failed) for group in groups) == [((cause,), 3) for cause in causes]
+
+
+def test_expired_certificate(tmp_path):
+    valid = (dt.datetime(2020, 1, 1, tzinfo=dt.UTC), dt.datetime(2020, 1, 2, tzinfo=dt.UTC))
+    pair = self_signed("server", "localhost", valid=valid)
+    certificate, key = tmp_path / "server.crt", tmp_path / "server.key"
+    certificate.write_bytes(pair.certificate)
+    key.write_bytes(pair.key)
+    settings = {"ANVILMQ_TLS_CERT_FILE": str(certificate), "ANVILMQ_TLS_KEY_FILE": str(key)}
+    with BrokerProcess(tmp_path, settings=settings) as broker:
+        url = broker.url.replace("127.0.0.1", "anvilmqs://localhost")
+        output = run("node", PROGRAMS / "expired-certificate.js", ANVILMQ_URL=url, ANVILMQ_CA_FILE=str(certificate))
+    assert " fail 0" in output
 
 
 def test_mutual_tls_and_token_files(tmp_path):

@@ -3,10 +3,11 @@ import { Operations } from "../common/async";
 import { AnvilError, closedError, isTransient } from "../common/errors";
 import { clearTimeout, setTimeout } from "../common/timers";
 import { type AddJobStreamResponse, Atomicity, type EarlierJob, type Job, JobView, MatchedBy } from "../generated/api";
-import { MAX_BATCH_ITEMS, takeBatch } from "../transport/batches";
+import { MAX_BATCH_ITEMS, takeBatch, totalSize } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
 import { missingFeature, specFeatures } from "../transport/features";
+import { SilenceWatch } from "../transport/silence";
 import { Batcher, type Entry } from "./batcher";
 import { estimateSize, type Spec } from "./job-options";
 
@@ -28,12 +29,18 @@ export class JobProducer {
   readonly #sequence = new Sequence();
   readonly #idleBulkSequences: Sequence[] = [];
   readonly #bulks = new Operations();
+  readonly #silence: SilenceWatch;
+  #bytesInFlight = 0;
   #stream: Stream<"AddJobStream"> | undefined;
   #onOutcome: ((outcome: AddJobStreamResponse | AnvilError) => void) | undefined;
   #closed = false;
 
   constructor(private readonly connection: Connection) {
     this.#batcher = new Batcher(MAX_BATCH_ITEMS, connection.settings.timeout, this.#sendBatch.bind(this));
+    this.#silence = new SilenceWatch(connection, {
+      uploadBytes: () => this.#bytesInFlight,
+      onSilence: (error) => this.#stream?.fail(error),
+    });
   }
 
   add(spec: Spec): Promise<string> {
@@ -85,7 +92,7 @@ export class JobProducer {
     }
     const request = this.#sequence.next(specs, Atomicity.PER_ITEM);
     const { jobIds, earlier, errors, refused } = await this.connection.retry(deadline, () =>
-      this.#exchange(request, deadline),
+      this.#exchange(request, totalSize(batch), deadline),
     );
     if (refused) {
       if (batch.length === 1 || !("index" in refused.metadata)) throw new AnvilError(refused);
@@ -115,22 +122,25 @@ export class JobProducer {
     }
   }
 
-  async #exchange(request: Request<"AddJobStream">, deadline: number): Promise<AddJobStreamResponse> {
+  async #exchange(request: Request<"AddJobStream">, bytes: number, deadline: number): Promise<AddJobStreamResponse> {
     const previousStream = this.#stream;
     const stream = previousStream ?? this.#openStream();
     const onTimeout = () => stream.cancel("timed out waiting for the broker to acknowledge the job");
     const timer = setTimeout(onTimeout, Math.max(1, deadline - Date.now()));
     const outcome = await new Promise<AddJobStreamResponse | AnvilError>((resolve) => {
       this.#onOutcome = resolve;
+      this.#bytesInFlight = bytes;
+      this.#silence.expectResponse();
       stream.write(request);
     });
+    this.#silence.stopWaiting();
     clearTimeout(timer);
     const error = outcome instanceof AnvilError ? outcome : outcome.refused && new AnvilError(outcome.refused);
     if (error?.reason === "TOKEN_INVALID" && stream === previousStream) {
       // The token file may have changed since this stream was opened.
       stream.cancel("the token was rejected");
       await stream.ended;
-      return this.#exchange(request, deadline);
+      return this.#exchange(request, bytes, deadline);
     }
     if (outcome instanceof AnvilError || isTransient(error)) throw error;
     return outcome;

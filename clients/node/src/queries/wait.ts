@@ -1,7 +1,7 @@
 import { status } from "@grpc/grpc-js";
 import { Deferred, Semaphore } from "../common/async";
-import { AnvilError, closedError, describeFailure, describeReason } from "../common/errors";
-import { sleep } from "../common/timers";
+import { AnvilError, closedError, describeFailure, describeReason, isTransient } from "../common/errors";
+import { performance, sleep } from "../common/timers";
 import { check, integer, shape } from "../common/validation";
 import { type Event, EventKind, type Job } from "../generated/api";
 import type { Connection, Stream } from "../transport/connection";
@@ -18,6 +18,8 @@ export interface Outcome extends Pick<Job, "state" | "result" | "resultContentTy
 }
 
 const LONG_POLL_MS = 30_000;
+/** A poll that fails after this long on a working connection has met a proxy's timeout, which is not an outage. */
+const HEALTHY_POLL_MS = 2000;
 /** The broker limits the calls on a connection, which all clients in a process share. Further waits use its events. */
 const MAX_LONG_POLLS = 200;
 const POLL_EVERY_MS = 500;
@@ -81,14 +83,17 @@ async function longPoll(connection: Connection, jobId: string, signal: AbortSign
   async function poll(): Promise<Job | null> {
     if (signal.aborted) return null;
     let job: Job | null | undefined;
+    const sentAt = performance.now();
     stream = connection.stream("WaitJob", (response) => {
       job = response.finished ? response.job : null;
     });
     stream.write({ jobId, waitMs: LONG_POLL_MS });
     stream.end();
     const error = await stream.ended;
-    if (job === undefined && !signal.aborted) throw error;
-    return job ?? null;
+    if (job !== undefined || signal.aborted) return job ?? null;
+    const wasOpenLong = performance.now() - sentAt >= HEALTHY_POLL_MS;
+    if (wasOpenLong && isTransient(error) && connection.isConnected) return null;
+    throw error;
   }
 
   longPolls++;

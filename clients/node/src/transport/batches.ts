@@ -19,6 +19,10 @@ export function takeBatch<T extends Sized>(items: T[], maxItems = MAX_BATCH_ITEM
   return items.splice(0, count);
 }
 
+export function totalSize(items: Sized[]): number {
+  return items.reduce((total, { size }) => total + size, 0);
+}
+
 export function* chunks<T>(items: T[], length = MAX_BATCH_ITEMS): Generator<T[]> {
   for (let start = 0; start < items.length; start += length) yield items.slice(start, start + length);
 }

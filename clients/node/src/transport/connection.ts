@@ -1,10 +1,11 @@
 import { setMaxListeners } from "node:events";
 import { isIP } from "node:net";
-import { Client, Metadata, type StatusObject, status } from "@grpc/grpc-js";
+import { Client, connectivityState, Metadata, type StatusObject, status } from "@grpc/grpc-js";
 import { AsyncContext, Semaphore } from "../common/async";
 import { AnvilError, closedError, isTokenRefused, isTransient, rethrowInCaller } from "../common/errors";
 import { sleep } from "../common/timers";
-import { decodeStatus, describeMethod, type Method, type Request, type Response } from "./codec";
+import { describeMethod, type Method, type Request, type Response } from "./codec";
+import { toError } from "./failures";
 import { type Feature, missingFeature } from "./features";
 import { certificatesVersion, isLocal, readCredentials, readToken, type Settings } from "./settings";
 
@@ -14,7 +15,7 @@ const CHANNEL_OPTIONS = {
   "grpc.max_reconnect_backoff_ms": 1000,
   "grpc.dns_min_time_between_resolutions_ms": 1000,
   "grpc.keepalive_time_ms": 10_000,
-  "grpc.keepalive_timeout_ms": 10_000,
+  "grpc.keepalive_timeout_ms": 5000,
   "grpc.enable_retries": 0,
   "grpc.enable_channelz": 0,
   "grpc.service_config_disable_resolution": 1,
@@ -25,9 +26,8 @@ const CHANNEL_OPTIONS = {
 const FAIL_FAST_MS = 250;
 /** Further calls wait here, because the broker would reject a larger burst and each retry would add to its load. */
 const MAX_CALLS = 64;
-/** How grpc-js reports a connection that was closed during a call. It gives each of these a different code. */
-const LOST_CONNECTION = /^(Bandwidth exhausted|Received RST_STREAM|Call cancelled)/;
-const TOO_LARGE_FOR_PROXY = /^Received HTTP status code 413/;
+/** The limit for one outage, in case a proxy words each of its errors differently. */
+const MAX_REPORTED_CAUSES = 20;
 
 type PagedMethod = { [M in Method]: Response<M> extends { nextPageToken: string } ? M : never }[Method];
 
@@ -36,8 +36,15 @@ export interface Stream<M extends Method> {
   /** Tells the broker that there are no more requests. */
   end(): void;
   cancel(message: string): void;
+  /** Ends the stream as if it had failed with this error. */
+  fail(error: AnvilError): void;
   /** Resolves to the reason why the stream ended. No responses are delivered after that. */
   ended: Promise<AnvilError>;
+}
+
+function warnOfLaterCause(error: Error): void {
+  const summary = isTokenRefused(error) ? "The broker refuses to reconnect" : "Still reconnecting to the broker";
+  process.emitWarning(`${summary}: ${error.message}`, "AnvilMQWarning");
 }
 
 /** A gRPC channel with authentication, error conversion and retries. Deadlines are Unix times in milliseconds. */
@@ -46,6 +53,7 @@ export class Connection {
   context = new AsyncContext();
   readonly #calls = new Semaphore(MAX_CALLS);
   #lastResponseAt = 0;
+  #hasReachedBroker = false;
   #client: Client;
   #certificatesVersion: string;
   readonly #closing = new AbortController();
@@ -62,6 +70,11 @@ export class Connection {
 
   get closed(): boolean {
     return this.#closing.signal.aborted;
+  }
+
+  /** Whether there is a connection to the broker, or to its proxy. */
+  get isConnected(): boolean {
+    return this.#client.getChannel().getConnectivityState(false) === connectivityState.READY;
   }
 
   deadline(): number {
@@ -103,6 +116,7 @@ export class Connection {
         (error, response) => {
           const failure = error && this.#toError(error);
           if (!isTransient(failure)) this.#lastResponseAt = Date.now();
+          this.#hasReachedBroker ||= !failure;
           if (failure) reject(failure);
           else resolve(response as Response<M>);
         },
@@ -140,7 +154,10 @@ export class Connection {
   }
 
   stream<M extends Method>(method: M, onResponse: (response: Response<M>) => void): Stream<M> {
-    const onData = (response: Response<M>) => this.context.run(() => onResponse(response));
+    const onData = (response: Response<M>) => {
+      this.#hasReachedBroker = true;
+      this.context.run(() => onResponse(response));
+    };
     const call = this.#client.makeBidiStreamRequest(...describeMethod(method), this.#metadata());
     const { signal } = this.#closing;
     let finish: (error: AnvilError) => void;
@@ -157,7 +174,8 @@ export class Connection {
     call.on("data", onData);
     call.on("error", (error: Error & StatusObject) => finish(this.#toError(error)));
     call.on("end", () => cancel("the broker closed the stream"));
-    return { write: (request) => call.write(request), end: () => call.end(), cancel, ended };
+    const fail = (error: AnvilError) => finish(error);
+    return { write: (request) => call.write(request), end: () => call.end(), cancel, fail, ended };
   }
 
   async retry<T>(deadline: number, send: () => Promise<T>): Promise<T> {
@@ -176,7 +194,8 @@ export class Connection {
   }
 
   /**
-   * Calls `run` again whenever its stream ends, until the connection is closed. `onOutage` is called once per outage.
+   * Calls `run` again whenever its stream ends, until the connection is closed. `onOutage` is called once per outage,
+   * and each later cause of that outage is printed as a warning.
    *
    * Rejects if reconnecting cannot help. Credentials that worked before are retried, because they may be in rotation.
    */
@@ -185,25 +204,25 @@ export class Connection {
     onOutage: (error: Error) => void,
   ): Promise<void> {
     let hasOpened = false;
-    let hasReportedRefusal = false;
+    const reportedCauses = new Set<string>();
     let outageStartedAt = 0;
     while (!this.closed) {
       const error = await run(() => {
         hasOpened = true;
         outageStartedAt = 0;
+        reportedCauses.clear();
       }).catch((thrown: Error) => thrown);
       if (this.closed) return;
       const isInvalid = error instanceof AnvilError && error.code === status.INVALID_ARGUMENT;
       if (hasOpened ? isInvalid : !isTransient(error)) throw error;
-      if (!outageStartedAt) {
-        outageStartedAt = Date.now();
-        hasReportedRefusal = isTokenRefused(error);
-        onOutage(error);
-      } else if (isTokenRefused(error) && !hasReportedRefusal) {
-        // The outage began with another error, which would hide its present cause.
-        hasReportedRefusal = true;
-        process.emitWarning(`The broker refuses to reconnect: ${error.message}`, "AnvilMQWarning");
+      // Times, ports and addresses vary between occurrences of one cause.
+      const cause = error.message.replace(/\d+/g, "");
+      if (!reportedCauses.has(cause) && reportedCauses.size < MAX_REPORTED_CAUSES) {
+        reportedCauses.add(cause);
+        if (outageStartedAt) warnOfLaterCause(error);
+        else onOutage(error);
       }
+      outageStartedAt ||= Date.now();
       await this.#backOff(outageStartedAt, error);
     }
   }
@@ -266,16 +285,7 @@ export class Connection {
     return metadata;
   }
 
-  #toError({ code, details, metadata, message }: Error & Partial<StatusObject>): AnvilError {
-    const encoded = metadata?.get("grpc-status-details-bin")[0];
-    if (Buffer.isBuffer(encoded)) return new AnvilError({ code, message: details, ...decodeStatus(encoded) });
-    if (TOO_LARGE_FOR_PROXY.test(details ?? "")) {
-      const problem = "a proxy refused the request as too large (HTTP 413). For nginx, set client_max_body_size 0";
-      return new AnvilError({ code: status.INVALID_ARGUMENT, message: `${this.settings.address}: ${problem}` });
-    }
-    if (LOST_CONNECTION.test(details ?? "")) {
-      return new AnvilError({ message: `${this.settings.address}: the connection was lost (${details})` });
-    }
-    return new AnvilError({ code, message: `${this.settings.address}: ${details ?? message}` });
+  #toError(failure: Error & Partial<StatusObject>): AnvilError {
+    return toError(failure, this.settings.address, this.#hasReachedBroker);
   }
 }

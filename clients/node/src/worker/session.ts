@@ -4,10 +4,13 @@ import { AnvilError } from "../common/errors";
 import type { Init } from "../common/payloads";
 import { clearInterval, performance, setImmediate, setInterval, setTimeout } from "../common/timers";
 import * as api from "../generated/api";
-import { chunks, takeBatch } from "../transport/batches";
+import { chunks, MAX_BATCH_ITEMS, takeBatch, totalSize } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
+import { NO_RESPONSE_REMEDY, STREAM_LIMIT_REMEDY } from "../transport/failures";
 import { type Feature, missingFeature } from "../transport/features";
+import { SilenceWatch } from "../transport/silence";
+import { PACED_BATCH_BYTES, Pacing } from "./pacing";
 import { Watchdog } from "./watchdog";
 
 /** A session has a single pool of capacity. */
@@ -19,6 +22,7 @@ const MISSED_PINGS = 3;
 const PROBES = 2;
 /** A closing worker waits for its jobs until it is killed, so it cannot promise to outlast a restart of the broker. */
 const CLOSING = { drain: { stopsWithinMs: 0 } };
+const JAMMED = `Several sessions in a row have stored no result, so the worker takes no more jobs. ${STREAM_LIMIT_REMEDY}`;
 const NO_LEASE = { jobId: "none", leaseToken: "none" };
 
 export interface SessionOptions {
@@ -61,6 +65,8 @@ export class Session {
   readonly #renewing: InFlight = new Map();
   /** Steps that have timed out while their processors are still running. */
   readonly #stopping = new WeakSet<Attempt>();
+  readonly #pacing = new Pacing();
+  readonly #silence: SilenceWatch;
   #unsent: Attempt[] = [];
   #watchdog: Watchdog | undefined;
   #stream: Stream<"Work"> | undefined;
@@ -88,7 +94,12 @@ export class Session {
     private readonly holder: Holder,
     private readonly options: SessionOptions,
     private readonly listener: SessionListener,
-  ) {}
+  ) {
+    this.#silence = new SilenceWatch(connection, {
+      uploadBytes: () => totalSize(this.#settling.values().next().value?.attempts ?? []),
+      onSilence: (error) => this.#stream?.fail(error),
+    });
+  }
 
   /** Whether no job is held or can still be delivered. */
   get idle(): boolean {
@@ -157,11 +168,14 @@ export class Session {
     this.#send({ open: { ...this.options.opening, supportsRestartGrace, resume: [...this.held.values()] } });
     const error = await this.#stream.ended;
     this.#stream = undefined;
+    this.#silence.stopWaiting();
+    const unacknowledged = [...this.#settling.values()].flatMap(({ attempts }) => attempts);
+    this.#pacing.onClose(totalSize(unacknowledged));
     this.reports.onClose();
     this.#isOpen = false;
     this.#credit = 0;
     this.#withdrawing = false;
-    this.#unsent = [...this.#settling.values()].flatMap(({ attempts }) => attempts).concat(this.#unsent);
+    this.#unsent = unacknowledged.concat(this.#unsent);
     this.#settling.clear();
     this.#renewing.clear();
     return error;
@@ -174,7 +188,9 @@ export class Session {
   }
 
   #send(frame: Request<"Work">): void {
-    this.#stream?.write(frame);
+    if (!this.#stream) return;
+    if (frame.open || frame.renew || frame.settle || frame.ping) this.#silence.expectResponse();
+    this.#stream.write(frame);
   }
 
   #scheduleFlush(): void {
@@ -195,16 +211,27 @@ export class Session {
       this.#reportedPrefetch = this.#prefetch();
       credits = [{ pool: POOL_ID, jobs, prefetch: this.#reportedPrefetch }];
     }
-    while (credits || this.#unsent.length) {
+    while (credits || this.#canSendOutcomes()) {
       const frame: Request<"Work"> = { credits };
-      const attempts = takeBatch(this.#unsent);
-      if (attempts.length) {
+      if (this.#canSendOutcomes()) {
+        const maxBytes = this.#pacing.isActive ? PACED_BATCH_BYTES : undefined;
+        const attempts = takeBatch(this.#unsent, MAX_BATCH_ITEMS, maxBytes);
         const settlements = attempts.map(({ settlement }) => settlement as Init<api.Settlement>);
         frame.settle = { seq: this.#track(this.#settling, attempts), settlements, retention: this.holder.retention };
       }
       credits = undefined;
       this.#send(frame);
     }
+  }
+
+  #canSendOutcomes(): boolean {
+    if (!this.#unsent.length) return false;
+    return !this.#pacing.isActive || (!this.#pacing.isPaused && !this.#settling.size);
+  }
+
+  /** Whether pacing holds back outcomes, so that more jobs would only lengthen their queue. */
+  #isBehind(): boolean {
+    return this.#pacing.isActive && (this.#pacing.isJammed || totalSize(this.#unsent) > PACED_BATCH_BYTES);
   }
 
   /** Completions can wait for an acknowledgement that is due, unless they hold up other jobs or credit is running low. */
@@ -231,7 +258,7 @@ export class Session {
   }
 
   #missingCredit(): number {
-    return this.#draining || this.#withdrawing
+    return this.#draining || this.#withdrawing || this.#isBehind()
       ? 0
       : Math.max(0, Math.min(this.listener.capacity(), MAX_CREDIT) - this.#credit);
   }
@@ -244,6 +271,8 @@ export class Session {
   #onResponse(response: api.WorkResponse): void {
     const now = performance.now();
     this.#lastResponseAt = now;
+    this.#silence.stopWaiting();
+    if (response.pong) this.#pacing.isPaused = false;
     if (response.opened) this.#onOpened(response.opened, now);
     for (const reported of response.reported) this.reports.onResponse(reported);
     for (const settled of response.settled) this.#onSettled(settled, now);
@@ -298,6 +327,7 @@ export class Session {
     this.#onInterrupts(opened.interrupts);
     this.#renew([...this.held.values()], now);
     if (this.#draining) this.#send(CLOSING);
+    if (this.#pacing.isJammed) process.emitWarning(JAMMED, "AnvilMQWarning");
     this.#scheduleFlush();
     this.listener.onOpen();
   }
@@ -315,6 +345,8 @@ export class Session {
     const request = this.#settling.get(seq);
     if (!request) return;
     this.#settling.delete(seq);
+    if (this.#pacing.isActive) this.#scheduleFlush();
+    this.#pacing.onStored(totalSize(request.attempts));
     this.listener.onRoundTrip(now - request.sentAt);
     request.attempts.forEach((attempt, index) => {
       const state = states[index];
@@ -401,7 +433,7 @@ export class Session {
     }
     this.#watchdog?.update(this.held.values(), true);
     if (now - this.#lastResponseAt > this.#pingEveryMs * MISSED_PINGS) {
-      this.#stream?.cancel("the broker stopped responding");
+      this.#stream?.cancel(`the broker stopped responding. ${NO_RESPONSE_REMEDY}`);
     } else if (this.#isOpen) {
       this.#renew(due, now);
       if (now >= this.#pingAt) {

@@ -36,9 +36,10 @@ test("a worker warns of a token that is refused after a lost connection", async 
   const worker = setup(t).work(() => {}, { connection });
   await worker.waitUntilReady();
   writeFileSync("worker-token", "wrong");
+  const warnings: string[] = [];
+  process.on("warning", ({ message }) => warnings.push(message));
   proxy.reset();
-  const [warning] = await once(process, "warning", { signal: AbortSignal.timeout(30_000) });
-  assert.match(warning.message, /^The broker refuses to reconnect: .*token/);
+  await until(() => warnings.some((warning) => /^The broker refuses to reconnect: .*token/.test(warning)));
 });
 
 test("a producer and a worker follow a token rotation", async (t) => {

@@ -426,3 +426,48 @@ async def test_batcher_recovers_from_an_unexpected_transport_error(
     assert isinstance(await failure_of(adding), errors.Internal)
     assert "add_stream_failed" in caplog.text
     assert await ids(add(harness, b"b")) == await harness.ids()
+
+
+async def test_silent_stream_is_replaced_and_its_job_is_added_once(harness: SdkHarness) -> None:
+    harness.transport.silences_new_streams = True
+    adding = add(harness, b"a")
+    await harness.advance(2)
+    harness.transport.silences_new_streams = False
+    await harness.advance(4.2)
+    assert adding[0].done()
+    assert await ids(adding) == await harness.ids()
+
+
+async def test_each_silent_stream_gets_twice_as_long(harness: SdkHarness) -> None:
+    harness.transport.silences_new_streams = True
+    (adding,) = add(harness, b"a", timeout="100s")
+    await harness.advance(100)
+    await failure_of(adding)
+    # The streams begin after about 0, 6, 20, 50 and 100 seconds, which includes their backoff.
+    assert len(harness.transport.streams) == 4
+
+
+async def test_slow_broker_is_not_sent_the_frame_again(harness: SdkHarness) -> None:
+    harness.transport.hold()
+    adding = add(harness, b"a")
+    await harness.advance(29)
+    harness.transport.release()
+    assert await ids(adding) == await harness.ids()
+    assert len(harness.batches) == 1
+
+
+async def test_overloaded_broker_is_not_sent_the_frame_again(harness: SdkHarness) -> None:
+    harness.transport.silences_new_streams = True
+    harness.transport.inject("GetServerInfo", *[errors.Overloaded("busy")] * 10)
+    (adding,) = add(harness, b"a")
+    await harness.advance(30)
+    await failure_of(adding)
+    assert len(harness.batches) == 1
+
+
+async def test_upload_of_a_large_job_is_not_silence(harness: SdkHarness) -> None:
+    harness.transport.silences_new_streams = True
+    (adding,) = add(harness, b"a" * 1_000_000, timeout="21s")
+    await harness.advance(21)
+    await failure_of(adding)
+    assert len(harness.batches) == 1

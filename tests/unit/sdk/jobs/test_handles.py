@@ -182,3 +182,19 @@ async def test_unknown_state_is_unspecified(harness: SdkHarness) -> None:
     handle = await add(harness)
     harness.transport.inject("GetJob", lambda response: setattr(response.job, "state", 99))
     assert await handle.state() == "unspecified"
+
+
+async def test_proxys_response_timeout_does_not_delay_the_next_poll(harness: SdkHarness, monkeypatch) -> None:
+    handle = await add(harness)
+    sent_at = []
+
+    async def time_out(*_, **__):
+        sent_at.append(harness.clock.monotonic())
+        await harness.clock.sleep(15)
+        raise errors.Unavailable("HTTP 504")
+
+    monkeypatch.setattr(harness.transport, "unary", time_out)
+    waiting = asyncio.create_task(handle.result())
+    await harness.advance(61)
+    waiting.cancel()
+    assert [round(at - sent_at[0], 1) for at in sent_at] == [0, 15.1, 30.2, 45.3, 60.4]

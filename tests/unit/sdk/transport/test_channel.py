@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import datetime as dt
 import os
 import socket
 import sys
@@ -444,6 +445,18 @@ async def test_tls_trusts_only_the_configured_ca(tmp_path: Path) -> None:
                 errors.Unavailable, match=r"is not trusted \((self.signed|.*VERIFY_FAILED).*\)\. Set ANVILMQ_CA_FILE"
             ):
                 await get(channel)
+
+
+async def test_expired_certificate_has_its_own_remedy(tmp_path: Path) -> None:
+    valid = (dt.datetime(2020, 1, 1, tzinfo=dt.UTC), dt.datetime(2020, 1, 2, tzinfo=dt.UTC))
+    key, chain = certificates.self_signed("localhost", "localhost", valid=valid)
+    (tmp_path / "ca.crt").write_bytes(chain)
+    async with serving(credentials=grpc.ssl_server_credentials([(key, chain)])) as url:
+        tls_url = f"anvilmqs://localhost:{url.rpartition(':')[2]}"
+        async with connected(tls_url, ca_file=tmp_path / "ca.crt") as channel:
+            with pytest.raises(errors.Unavailable, match=r"has expired\. Renew the broker's certificate") as caught:
+                await get(channel)
+    assert "CA_FILE" not in describe_error(caught.value)
 
 
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
