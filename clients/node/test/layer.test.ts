@@ -16,6 +16,17 @@ function recordWarnings(t: TestContext): string[] {
   return messages;
 }
 
+test("a flow producer deduplicates jobs without children, and names the limit on other flows", async (t) => {
+  const queue = newQueue(t);
+  const flows = closeAfter(t, new FlowProducer());
+  const job = { name: "job", queueName: queue.name, opts: { deduplication: { id: "once" } } };
+  const [first] = await flows.addBulk([job]);
+  assert.equal((await flows.add(job)).job.id, first?.job.id);
+  assert.equal(await queue.getWaitingCount(), 1);
+  const tree = { name: "parent", queueName: queue.name, children: [{ name: "child", queueName: queue.name }] };
+  await assert.rejects(flows.addBulk(range(101).map(() => tree)), /ANVILMQ_MAX_FLOW_BULK/);
+});
+
 test("progress is merged only beyond 1,000 unsent values, with one warning", async (t) => {
   const warnings = recordWarnings(t);
   const queue = newQueue(t);

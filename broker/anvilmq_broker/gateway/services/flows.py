@@ -85,7 +85,10 @@ async def add_flow_bulk(
     context: Context, call: Call, request: pb.AddFlowBulkRequest
 ) -> pb.AddFlowBulkResponse:
     """Add several flows atomically."""
-    validate.batch(len(request.roots), "roots", context.limits.max_flow_bulk)
+    too_many_flows = partial(
+        batch_too_large, remedy="send several smaller batches, or raise ANVILMQ_MAX_FLOW_BULK"
+    )
+    validate.batch(len(request.roots), "roots", context.limits.max_flow_bulk, too_many_flows)
     if (size := request.ByteSize()) > limits.MAX_BULK_BYTES:
         raise batch_too_large("roots", size, limits.MAX_BULK_BYTES, "bytes")
     flows: list[list[NewNode]] = []

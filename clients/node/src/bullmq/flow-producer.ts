@@ -5,6 +5,7 @@ import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { countAdded, type ProducerTelemetry, type Propagate, traceAdd } from "../common/telemetry";
 import { anything, array, ignored, text } from "../common/validation";
+import { JobProducer } from "../producer/adds";
 import type { FlowNode } from "../producer/flow-nodes";
 import { FlowWriter, type StoredNode } from "../producer/flows";
 import { estimateSize, toFailurePolicy } from "../producer/job-options";
@@ -59,6 +60,10 @@ const checkNode = openShape<FlowJob>({
   children: array,
 });
 
+function isOrdinaryJob({ children, parent }: FlowNode): boolean {
+  return !children.length && !parent;
+}
+
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** @internal */
   readonly [internal.connection]: Connection;
@@ -67,6 +72,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   closing: Promise<void> | undefined;
   readonly #options: FlowProducerOptions;
   readonly #writer: FlowWriter;
+  readonly #jobs: JobProducer;
   /** The queue of each node. Its name in the broker cannot always be converted back. */
   readonly #queues = new WeakMap<FlowNode, QueueName>();
 
@@ -76,6 +82,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     this.#options = options;
     this[internal.connection] = new Connection(readSettings(toProducerConnection(options.connection)));
     this.#writer = new FlowWriter(this[internal.connection]);
+    this.#jobs = new JobProducer(this[internal.connection]);
   }
 
   get opts(): FlowProducerOptions {
@@ -90,7 +97,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     const attributes = { "bullmq.flow.name": flow?.name };
     const operation = { queue: flow?.queueName, name: "addFlow", destination: flow?.queueName, attributes };
     const root = await traceAdd(this.opts.telemetry, operation, (propagate) =>
-      this.#writer.add(this.#toRoot(flow, "flow", { ...options, propagate })),
+      this.#addRoot(this.#toRoot(flow, "flow", { ...options, propagate })),
     );
     return this.#toJobNode(root);
   }
@@ -100,7 +107,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     const attributes = { "bullmq.job.bulk.count": flows.length };
     const operation = { queue: "", name: "addBulkFlows", destination: "", attributes };
     const roots = await traceAdd(this.opts.telemetry, operation, (propagate) =>
-      this.#writer.addBulk(flows.map((flow, index) => this.#toRoot(flow, `flows[${index}]`, { propagate }))),
+      this.#addRoots(flows.map((flow, index) => this.#toRoot(flow, `flows[${index}]`, { propagate }))),
     );
     return roots.map((root) => this.#toJobNode(root));
   }
@@ -119,12 +126,26 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   }
 
   close(): Promise<void> {
-    this.closing ??= this.#writer.close().then(() => this[internal.connection].close());
+    this.closing ??= Promise.all([this.#writer.close(), this.#jobs.close()]).then(() =>
+      this[internal.connection].close(),
+    );
     return this.closing;
   }
 
   disconnect(): Promise<void> {
     return this.close();
+  }
+
+  async #addRoot(root: FlowNode): Promise<StoredNode> {
+    if (!isOrdinaryJob(root) || !root.job.deduplication) return this.#writer.add(root);
+    return { jobId: await this.#jobs.add(root.job), node: root, children: [] };
+  }
+
+  /** Libraries add ordinary jobs to several queues in this way, so the limits of flows must not apply to them. */
+  async #addRoots(roots: FlowNode[]): Promise<StoredNode[]> {
+    if (!roots.every(isOrdinaryJob)) return this.#writer.addBulk(roots);
+    const jobIds = await this.#jobs.addBulk(roots.map(({ job }) => job));
+    return roots.map((node, index) => ({ jobId: jobIds[index] as string, node, children: [] }));
   }
 
   #toRoot(flow: FlowJob, path: string, shared: Shared): FlowNode {

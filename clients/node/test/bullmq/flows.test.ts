@@ -195,3 +195,12 @@ test("a parent runs once retention has removed its failed child", async (t) => {
   await queue.add("bad", {}, { removeOnFail: 1 });
   await eventually(() => job.getState(), "completed");
 });
+
+test("jobs without children are not subject to the limits of flows", async (t) => {
+  const { queue, queueName, flows } = setup(t);
+  const producer = flows();
+  const nodes = await producer.addBulk(Array.from({ length: 150 }, (_, data) => ({ name: "job", queueName, data })));
+  assert.equal(await queue.getWaitingCount(), 150);
+  assert.equal((await queue.getJob(idOf(nodes[149]?.job)))?.data, 149);
+  assert.equal((await producer.getFlow({ queueName, id: idOf(nodes[0]?.job) })).job.data, 0);
+});
