@@ -14,7 +14,7 @@ from tests.support.waiting import until
 
 broker, rig, pipelines = runner_rig.broker, runner_rig.rig, pipeline_rig.pipelines
 KILLED = {"terminated": {"exitCode": 137}}
-SECOND = {"name": "second", "creationTimestamp": "2027-01-15T07:05:00Z"}
+SECOND = {"name": "second", "creationTimestamp": SOON}
 OUT_OF_TIME = {"conditions": [{"type": "FailureTarget", "status": "True", "reason": "DeadlineExceeded"}]}
 
 
