@@ -729,6 +729,18 @@ class Admin:
         """Store a verified backup in the broker's backup location. The backup continues if the call times out."""
         return await self._call(system.CreateBackupResponse, request, timeout_s, STORAGE_S)
 
+    async def list_backups(
+        self, request: system.ListBackupsRequest, *, timeout_s: float | None = None
+    ) -> system.ListBackupsResponse:
+        """List the backups in the broker's backup location, newest first."""
+        return await self._call(system.ListBackupsResponse, request, timeout_s, STORAGE_S)
+
+    async def verify_backup(
+        self, request: system.VerifyBackupRequest, *, timeout_s: float | None = None
+    ) -> system.VerifyBackupResponse:
+        """Check that a backup is intact, and that the broker has the version and the space to restore it."""
+        return await self._call(system.VerifyBackupResponse, request, timeout_s, STORAGE_S)
+
     async def compact_storage(
         self, request: system.CompactStorageRequest, *, timeout_s: float | None = None
     ) -> system.CompactStorageResponse:

@@ -9,7 +9,7 @@ from tests.simulation import history, procedures
 from tests.support import databases, thorough
 from tests.unit.gateway.harness import PATHS
 
-NEED_BACKUP_MANAGER = {"CreateBackup", "CompactStorage"}
+NEED_BACKUP_MANAGER = {"CreateBackup", "CompactStorage", "ListBackups", "VerifyBackup"}
 MOST_HISTORIES = 144
 FEWEST_HISTORIES = MOST_HISTORIES if thorough.IS_ENABLED else 48
 

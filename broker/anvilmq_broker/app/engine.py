@@ -46,6 +46,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         backup_keep=settings.backup_keep,
         restore_from=settings.restore_from,
         restore_hold=settings.restore_hold,
+        restore_allow_empty=settings.restore_allow_empty,
         replica_name=settings.replica,
         advertise_host=(settings.advertise_host or settings.link_address.host)
         if start.link_port

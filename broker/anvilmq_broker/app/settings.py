@@ -128,6 +128,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     backup_keep: int
     restore_from: str
     restore_hold: bool
+    restore_allow_empty: bool
     audit: str
     log_level: str
     log_format: str
@@ -466,6 +467,13 @@ TABLE: Final = (
         BOOLEAN,
         "0",
         "Set to 1 to start on hold after ANVILMQ_RESTORE_FROM has restored a backup, until `anvilmq admin resume`.",
+    ),
+    _setting(
+        "restore_allow_empty",
+        BOOLEAN,
+        "0",
+        "Set to 1 to start with an empty database if the location in ANVILMQ_RESTORE_FROM can be "
+        "listed and has no backups.",
     ),
     _setting(
         "audit",

@@ -17,6 +17,10 @@ class NoSpace(BackupError):
     """The operation needs more disk space."""
 
 
+class NoBackups(BackupError):
+    """A location was listed successfully, and has no backups."""
+
+
 class DataExists(BackupError):
     """The directory to restore into is already in use."""
 

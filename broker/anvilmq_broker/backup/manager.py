@@ -11,12 +11,13 @@ from msgspec.structs import replace
 
 from anvilmq_broker import metrics
 from anvilmq_broker.backup import history
-from anvilmq_broker.backup.task import Backup, Compaction, Result, Task
+from anvilmq_broker.backup.inspections import Inspections, Respond
+from anvilmq_broker.backup.task import Backup, Compaction, Inspection, Result, Task
 from anvilmq_broker.backup.timing import RETRY_MS, Timing
 from anvilmq_broker.clock import Clock
-from anvilmq_broker.domain.commands import QueryResult
 from anvilmq_broker.domain.errors import Busy, Rejection, StorageFull
 from anvilmq_broker.domain.messages import storage
+from anvilmq_broker.store.db.libsql import volume
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 
 POLL_MS: Final = 50
@@ -25,8 +26,6 @@ IDLE_MS: Final = 1_000
 MIN_RECLAIMABLE_BYTES: Final = 64 << 20
 MAX_WAL_BYTES: Final = 1 << 30
 """A backup is cancelled if the WAL grows beyond this size while the database is being copied."""
-
-Respond = Callable[[QueryResult], None]
 
 
 class Policy(msgspec.Struct, frozen=True):
@@ -38,9 +37,18 @@ class Policy(msgspec.Struct, frozen=True):
 
 
 class BackupManager:
-    """Implements `engine.storage.FileTasks` for an open database. Call it only between transactions."""
+    """Implements `engine.storage.FileTasks` for an open database. Call it only between transactions.
 
-    def __init__(self, database: FileDatabase, policy: Policy, clock: Clock) -> None:
+    `is_held` tells whether a restore's hold is on. Scheduled backups wait for its end, because the
+    location may belong to a broker that is still running, whose newest backup must stay its own.
+    """
+
+    def __init__(
+        self, database: FileDatabase, policy: Policy, clock: Clock, is_held: Callable[[], bool]
+    ) -> None:
+        self._is_held = is_held
+        self._inspections = Inspections(database)
+        self._inspection_poll_ms = 0.0
         self._database = database
         self._clock = clock
         self._log = structlog.get_logger("anvilmq.backup")
@@ -64,11 +72,14 @@ class BackupManager:
     def blocks_writes(self) -> bool:
         return self._respond is not None and self._is_compacting()
 
-    def request(
-        self, query: storage.CreateBackup | storage.CompactStorage, respond: Respond
-    ) -> None:
+    def request(self, query: storage.FileQuery, respond: Respond) -> None:
+        if isinstance(query, storage.BackupInspection):
+            file_name = query.path if isinstance(query, storage.VerifyBackup) else None
+            inspection = Inspection(self._location, self._history.store_id, file_name)
+            self._inspections.request(inspection, respond)
+            return
         if self._respond is None and self._is_compacting():
-            self.close()
+            self._close_task()
         if self._task is not None:
             message = (
                 "another backup or compaction is running; follow it with `anvilmq admin storage`"
@@ -84,6 +95,9 @@ class BackupManager:
 
     def step(self, wrote: bool) -> None:
         monotonic_ms = self._clock.monotonic_ms()
+        if self._inspections.is_busy and monotonic_ms >= self._inspection_poll_ms:
+            self._inspection_poll_ms = monotonic_ms + POLL_MS
+            self._inspections.poll()
         if self._task is None and (last_ms := self._timing.last_ms()) != self._history.at_ms:
             self._log.warning(
                 "backup_time_corrected", recorded_ms=self._history.at_ms, corrected_ms=last_ms
@@ -94,12 +108,12 @@ class BackupManager:
             if self._is_compacting():
                 # The compacted copy lacks the write that just committed, so cancel the compaction.
                 assert not self.blocks_writes
-                self.close()
+                self._close_task()
         if self._task is not None:
             if monotonic_ms >= self._poll_ms:
                 self._poll_ms = monotonic_ms + POLL_MS
                 self._poll(self._task)
-        elif (next_ms := self._timing.next_ms()) is not None and next_ms <= self._clock.wall_ms():
+        elif (next_ms := self._next_backup_ms()) is not None and next_ms <= self._clock.wall_ms():
             self._start(self._backup("scheduled", self._keep))
         elif self._reclaim_ms is not None and self._reclaim_ms <= monotonic_ms:
             self._reclaim_ms = None
@@ -109,11 +123,11 @@ class BackupManager:
                 self._start(Compaction())
 
     def wait_ms(self, longest_ms: float) -> float:
-        if self._task is not None:
+        if self._task is not None or self._inspections.is_busy:
             return min(longest_ms, POLL_MS)
         if self._reclaim_ms is not None:
             longest_ms = min(longest_ms, self._reclaim_ms - self._clock.monotonic_ms())
-        if (next_ms := self._timing.next_ms()) is not None:
+        if (next_ms := self._next_backup_ms()) is not None:
             longest_ms = min(longest_ms, next_ms - self._clock.wall_ms())
         return max(0, longest_ms)
 
@@ -138,6 +152,7 @@ class BackupManager:
             last_backup_path=self._history.path,
             last_backup_error=self._last_error,
             next_backup_at_ms=self._timing.next_ms() or 0,
+            replaced_databases=volume.replaced_databases(self._database.data_dir),
         )
 
     def snapshot(self) -> metrics.Snapshot:
@@ -153,7 +168,15 @@ class BackupManager:
         return [last_success.family(), scheduled.family(), self._failures.family()]
 
     def close(self) -> None:
-        """Cancel the running task, if there is one."""
+        """Cancel the running tasks."""
+        self._inspections.close()
+        self._close_task()
+
+    def _next_backup_ms(self) -> int | None:
+        next_ms = self._timing.next_ms()
+        return None if next_ms is None or self._is_held() else next_ms
+
+    def _close_task(self) -> None:
         if self._task is not None:
             self._task.close()
             self._task = None
@@ -186,6 +209,7 @@ class BackupManager:
                 error="the write-ahead log grew too large during the copy; try again under less load"
             )
         if result is not None:
+            assert not isinstance(task.request, Inspection)
             self._finish(task.request, result)
 
     def _finish(self, request: Backup | Compaction, result: Result) -> None:
@@ -197,7 +221,7 @@ class BackupManager:
             if isinstance(request, Backup)
             else self._install_copy(result)
         )
-        self.close()
+        self._close_task()
         respond, self._respond = self._respond, None
         if respond is not None:
             respond(response)
@@ -211,7 +235,7 @@ class BackupManager:
             self._failures.add()
             self._log.error("backup_failed", text=result.error)
         if manifest is None:
-            return _rejection(result)
+            return result.rejection()
         if manifest.store_id != self._history.store_id:
             text = "another copy of this database has made backups here, so earlier backups will no longer be deleted"
             self._log.warning("backup_location_shared", location=self._location, text=text)
@@ -244,10 +268,4 @@ class BackupManager:
                 self._log.info("storage_compacted", freed_bytes=freed_bytes)
                 return storage.CompactedStorage(freed_bytes)
         self._log.warning("compaction_failed", text=result.error)
-        return _rejection(result)
-
-
-def _rejection(result: Result) -> Rejection:
-    return Rejection(
-        "STORAGE_FULL" if result.no_space else "STORAGE_OPERATION_FAILED", result.error
-    )
+        return result.rejection()

@@ -15,6 +15,7 @@ from anvilmq_broker.backup.errors import DataExists, reporting
 from anvilmq_broker.backup.locations.urls import selected_backup
 from anvilmq_broker.backup.progress import OnProgress, Progress, ignore
 from anvilmq_broker.backup.verify import Verified
+from anvilmq_broker.domain.messages.storage import RestoreOrigin
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
@@ -59,7 +60,8 @@ def restore(
             with database.open("wb") as output:
                 location.read_database(manifest, on_progress, output)
             on_progress(Progress("preparing"))
-            on_hold = _prepare(database, now_ms, rng, hold=hold)
+            origin = RestoreOrigin(now_ms, f"{manifest.name}.db", manifest.created_at_ms)
+            on_hold = _prepare(database, origin, rng, hold=hold)
             contents = snapshot.check(database, on_progress)
             volume.flush_file(database)
             # The rename fails if a broker has created a database in the meantime.
@@ -97,7 +99,9 @@ def _remove_if_empty(directory: Path) -> None:
         directory.rmdir()
 
 
-def _prepare(database: Path, now_ms: int, rng: protocol.RandomSource, *, hold: bool) -> bool:
+def _prepare(
+    database: Path, origin: RestoreOrigin, rng: protocol.RandomSource, *, hold: bool
+) -> bool:
     """Migrate the copy, requeue its active jobs, and skip scheduled runs that may already have fired.
 
     Return whether the copy is on hold.
@@ -107,6 +111,6 @@ def _prepare(database: Path, now_ms: int, rng: protocol.RandomSource, *, hold: b
     store = SqlStore(SqliteDatabase(connection), rng=rng)
     opening = store.start(recount=True)
     try:
-        return store.finish_restore(opening, now_ms, hold=hold)
+        return store.finish_restore(opening, origin.restored_at_ms, hold=hold, origin=origin)
     finally:
         store.stop()

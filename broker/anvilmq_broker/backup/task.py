@@ -1,5 +1,6 @@
-"""Runs a backup or compaction in a child process, because SQLite cannot be interrupted and libsql holds the GIL.
+"""Runs a backup, compaction or inspection of backups in a child process.
 
+SQLite cannot be interrupted and libsql holds the GIL, so none of them can run in the engine.
 The child receives its request as a JSON argument, and writes progress reports and one result to
 stdout as JSON lines.
 """
@@ -14,10 +15,12 @@ from pathlib import Path
 
 import msgspec
 
-from anvilmq_broker.backup import create, history, snapshot
+from anvilmq_broker.backup import catalog, create, history, snapshot
 from anvilmq_broker.backup.errors import BackupError, NoSpace, reporting
 from anvilmq_broker.backup.manifest import Manifest
 from anvilmq_broker.backup.progress import Progress
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.storage import BackupList
 from anvilmq_broker.store.db.libsql import readers, volume
 
 
@@ -35,6 +38,17 @@ class Compaction(msgspec.Struct, frozen=True, tag=True):
     """A request to write a compact copy of the database to `volume.COMPACT_COPY`."""
 
 
+class Inspection(msgspec.Struct, frozen=True, tag=True):
+    """A request to verify the backup `file_name`, or to list the backups if that is None."""
+
+    url: str
+    store_id: str
+    file_name: str | None
+
+
+Request = Backup | Compaction | Inspection
+
+
 class Result(msgspec.Struct, frozen=True, tag=True):
     """The outcome of a task. Both `manifest` and `error` are set if only the deletion of old backups failed."""
 
@@ -42,12 +56,19 @@ class Result(msgspec.Struct, frozen=True, tag=True):
     error: str = ""
     no_space: bool = False
     inconsistencies: list[str] = []
+    inspected: BackupList | None = None
+
+    def rejection(self) -> Rejection:
+        """Convert `error` to the response for a client."""
+        return Rejection(
+            "STORAGE_FULL" if self.no_space else "STORAGE_OPERATION_FAILED", self.error
+        )
 
 
 class Task:
     """A running child process. `lock` is the descriptor of the data directory's lock."""
 
-    def __init__(self, request: Backup | Compaction, data_dir: Path, lock: int) -> None:
+    def __init__(self, request: Request, data_dir: Path, lock: int) -> None:
         self.request = request
         self._data_dir = data_dir
         self._child = readers.spawn(
@@ -97,6 +118,10 @@ class Task:
     def close(self) -> None:
         """Kill the child if it is running, and remove its temporary files."""
         readers.stop(self._child)
+        if isinstance(self.request, Inspection):
+            # A backup may be running at the same time, so leave its files alone.
+            shutil.rmtree(self._data_dir / volume.DOWNLOADS, ignore_errors=True)
+            return
         if isinstance(self.request, Backup):
             shutil.rmtree(create.staging_path(self._data_dir, self.request.url), ignore_errors=True)
         volume.remove_temporary_copies(self._data_dir)
@@ -107,9 +132,11 @@ def _send(message: Progress | Result) -> None:
     sys.stdout.buffer.flush()
 
 
-def _run(data_dir: Path, request: Backup | Compaction) -> Result:
+def _run(data_dir: Path, request: Request) -> Result:
     manifest = None
     try:
+        if isinstance(request, Inspection):
+            return Result(inspected=_inspect(data_dir, request))
         if isinstance(request, Compaction):
             inconsistencies = _write_compact_copy(data_dir).inconsistencies
         else:
@@ -136,6 +163,12 @@ def _run(data_dir: Path, request: Backup | Compaction) -> Result:
     return Result(manifest, inconsistencies=inconsistencies)
 
 
+def _inspect(data_dir: Path, request: Inspection) -> BackupList:
+    if request.file_name is None:
+        return catalog.list_backups(request.url, request.store_id)
+    return catalog.verify_for_restore(data_dir, request.url, request.file_name)
+
+
 def _write_compact_copy(data_dir: Path) -> snapshot.Contents:
     target = data_dir / volume.COMPACT_COPY
     with reporting("compact the database"):
@@ -148,4 +181,4 @@ def _write_compact_copy(data_dir: Path) -> snapshot.Contents:
 
 if __name__ == "__main__":
     _directory, _request = readers.child_arguments()
-    _send(_run(Path(_directory), msgspec.json.decode(_request, type=Backup | Compaction)))
+    _send(_run(Path(_directory), msgspec.json.decode(_request, type=Request)))

@@ -10,7 +10,9 @@ import msgspec
 
 from anvilmq_broker.backup import snapshot
 from anvilmq_broker.backup.errors import BackupError, reporting
+from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.locations.urls import selected_backup
+from anvilmq_broker.backup.manifest import Manifest
 from anvilmq_broker.backup.progress import OnProgress, ignore
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.store.db.libsql import damaged_log, volume
@@ -40,16 +42,21 @@ def verify(source: str, on_progress: OnProgress = ignore) -> Verified:
                     str(Path(source)), *snapshot.check(Path(source, volume.DATABASE), on_progress)
                 )
         with selected_backup(source, on_progress) as (location, manifest):
-            file_name = f"{manifest.name}.db"
-            if location.directory is not None:
-                location.read_database(manifest, on_progress)
-                contents = snapshot.check(location.directory / file_name, on_progress)
-            else:
-                with tempfile.NamedTemporaryFile(prefix="anvilmq-verify-") as download:
-                    location.read_database(manifest, on_progress, download)
-                    download.flush()
-                    contents = snapshot.check(Path(download.name), on_progress)
-            return Verified(f"{location.url}/{file_name}", *contents)
+            contents = check_backup(location, manifest, on_progress)
+            return Verified(f"{location.url}/{manifest.name}.db", *contents)
+
+
+def check_backup(
+    location: Location, manifest: Manifest, on_progress: OnProgress, scratch: Path | None = None
+) -> snapshot.Contents:
+    """Check a backup's checksum and data. A remote one is downloaded to `scratch`, or to TMPDIR."""
+    if location.directory is not None:
+        location.read_database(manifest, on_progress)
+        return snapshot.check(location.directory / f"{manifest.name}.db", on_progress)
+    with tempfile.NamedTemporaryFile(prefix="anvilmq-verify-", dir=scratch) as download:
+        location.read_database(manifest, on_progress, download)
+        download.flush()
+        return snapshot.check(Path(download.name), on_progress)
 
 
 def lock(data_dir: Path) -> volume.Lock:

@@ -67,6 +67,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     backup_keep: int = 7
     restore_from: str = ""
     restore_hold: bool = False
+    restore_allow_empty: bool = False
     replica_name: str = ""
     advertise_host: str = ""
     link_port: int = 0
@@ -215,11 +216,13 @@ def _create_file_tasks(config: Config, store: SqlStore, clock: Clock) -> FileTas
 
     assert isinstance(store.database, FileDatabase)
     policy = Policy(config.backup_location, config.backup_schedule, config.backup_keep)
-    return BackupManager(store.database, policy, clock)
+    return BackupManager(
+        store.database, policy, clock, is_held=lambda: bool(store.cache.restore_held_at_ms)
+    )
 
 
 def _restore_if_empty(config: Config, clock: Clock, warn: Callable[[str], None]) -> None:
-    from anvilmq_broker.backup.errors import BackupError
+    from anvilmq_broker.backup.errors import BackupError, NoBackups
     from anvilmq_broker.backup.restore import has_data, restore
 
     if has_data(config.data_dir):
@@ -234,6 +237,9 @@ def _restore_if_empty(config: Config, clock: Clock, warn: Callable[[str], None])
             hold=config.restore_hold,
         )
     except BackupError as error:
+        if isinstance(error, NoBackups) and config.restore_allow_empty:
+            warn(f"starting with an empty database, because {config.restore_from} has no backups")
+            return
         raise errors.StartupError("restore_failed", str(error)) from error
     warn(
         f"restored {restored.source}; jobs that finished after this backup was taken will run again"
@@ -282,6 +288,7 @@ def _hello(config: Config, store: SqlStore, clock: Clock, instance_id: str) -> l
         os.urandom(32),
         store.driver,
         store_id=store.identify(instance_id),
+        restore_origin=store.restore_origin(),
     )
 
 

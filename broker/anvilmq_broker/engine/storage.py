@@ -30,11 +30,7 @@ class FileTasks(Protocol):
     def blocks_writes(self) -> bool:
         """Whether the engine must postpone all writes until the current task ends."""
 
-    def request(
-        self,
-        query: storage.CreateBackup | storage.CompactStorage,
-        respond: Callable[[QueryResult], None],
-    ) -> None:
+    def request(self, query: storage.FileQuery, respond: Callable[[QueryResult], None]) -> None:
         """Start a task, and call `respond` when it ends."""
 
     def step(self, wrote: bool) -> None:
@@ -61,16 +57,12 @@ class NoFileTasks:
     def __init__(self, store: str = "memory") -> None:
         self._store = store
 
-    def request(
-        self,
-        query: storage.CreateBackup | storage.CompactStorage,
-        respond: Callable[[QueryResult], None],
-    ) -> None:
+    def request(self, query: storage.FileQuery, respond: Callable[[QueryResult], None]) -> None:
         if self._store != "postgres":
             message = (
                 "the memory store has no database file; start the broker with ANVILMQ_STORE=libsql"
             )
-        elif isinstance(query, storage.CreateBackup):
+        elif not isinstance(query, storage.CompactStorage):
             message = "the broker does not back up PostgreSQL; use pg_dump, pg_basebackup or your provider's backups"
         else:
             message = (

@@ -52,6 +52,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "compensated_retries",
     "match_key_only",
     "restore_hold",
+    "restore_checks",
     "run_limits",
     "http_api",
     "done_steps",

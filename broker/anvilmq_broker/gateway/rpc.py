@@ -131,6 +131,8 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.SystemService/GetServerInfo": system.get_server_info,
     "/anvilmq.v1.SystemService/GetStorageInfo": storage.get_storage_info,
     "/anvilmq.v1.SystemService/CreateBackup": storage.create_backup,
+    "/anvilmq.v1.SystemService/ListBackups": storage.list_backups,
+    "/anvilmq.v1.SystemService/VerifyBackup": storage.verify_backup,
     "/anvilmq.v1.SystemService/CompactStorage": storage.compact_storage,
     "/anvilmq.v1.SystemService/SetMaintenance": storage.set_maintenance,
     "/anvilmq.v1.SystemService/ResumeBroker": storage.resume_broker,

@@ -19,6 +19,7 @@ import msgspec
 
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.commands import Command, Notice, Outcome, Query, QueryResult
+from anvilmq_broker.domain.messages.storage import RestoreOrigin
 from anvilmq_broker.domain.messages.workers import DrainWorker
 
 
@@ -43,6 +44,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=190):
     leader: str = ""
     epoch: int = 0
     store_id: str = ""
+    restore_origin: RestoreOrigin | None = None
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=90):

@@ -6,12 +6,15 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
+import msgspec
+
 from anvilmq_broker.domain.commands import Command, Query, QueryResult
 from anvilmq_broker.domain.errors import StoreError
 from anvilmq_broker.domain.messages.common import Blocked, JobRef, LeaseRef
 from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import QueueControls
+from anvilmq_broker.domain.messages.storage import RestoreOrigin
 from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
@@ -69,13 +72,22 @@ class SqlStore:
         self._is_open = True
         return opening
 
-    def finish_restore(self, opening: protocol.Opening, now_ms: int, *, hold: bool = False) -> bool:
+    def finish_restore(
+        self,
+        opening: protocol.Opening,
+        now_ms: int,
+        *,
+        hold: bool = False,
+        origin: RestoreOrigin | None = None,
+    ) -> bool:
         """Prepare a restored database for use, and return whether it will start in a restore hold.
 
         Jobs that were active are requeued. Ticks since the backup are skipped, because they may
         already have fired (rule 8.2). `hold` sets a restore hold (rule 8.7). A hold that is already
-        in the restored data stays, even without `hold`.
+        in the restored data stays, even without `hold`. Without an `origin`, the backup is dated by
+        its last write.
         """
+        origin = origin or self._unnamed_origin(opening, now_ms)
         # Each job moves to the front of its queue, so the oldest must be requeued last.
         leases = sorted(opening.leases, key=lambda lease: -lease.number)
         active = [LeaseRef(lease.number, lease.created_ms, lease.token) for lease in leases]
@@ -85,10 +97,24 @@ class SqlStore:
         # Make the next engine choose a new ID, so that this copy is not mistaken for the original.
         batch.db.run("clear_store_id")
         batch.db.run("delete_all_restart_graces")
+        batch.db.run("set_restore_origin", msgspec.json.encode(origin).decode())
         if hold:
             batch.db.run("set_restore_hold", str(batch.now_ms))
         batch.commit()
         return hold or bool(opening.restore_held_at_ms)
+
+    def _unnamed_origin(self, opening: protocol.Opening, now_ms: int) -> RestoreOrigin:
+        """Describe a restore that another program made, such as pg_restore."""
+        earlier = self.restore_origin()
+        # If no broker has served since `finish_restore` last ran, the last write is that call's.
+        if earlier is not None and not self._require_open().scalar("get_store_id"):
+            return earlier
+        return RestoreOrigin(now_ms, "", opening.now_ms)
+
+    def restore_origin(self) -> RestoreOrigin | None:
+        """Return the record of the restore that created the data, if there was one."""
+        stored = self._require_open().scalar("get_restore_origin")
+        return msgspec.json.decode(stored, type=RestoreOrigin) if stored else None
 
     def identify(self, new_id: str) -> str:
         """Return the identity of the data, which is `new_id` in a new or restored database, or "" if the disk is full."""

@@ -83,7 +83,7 @@ class GetServerInfoRequest(_message.Message):
     def __init__(self, include_caller: bool = ...) -> None: ...
 
 class GetServerInfoResponse(_message.Message):
-    __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver", "caller", "leader", "epoch", "replica", "store_id", "restore_held_at_ms", "certificates", "gateway_count", "gateway_peak_cpu")
+    __slots__ = ("version", "features", "namespace", "instance_id", "started_at_ms", "now_at_ms", "durability", "limits", "maintenance", "maintenance_reason", "schema_version", "store_driver", "caller", "leader", "epoch", "replica", "store_id", "restore_held_at_ms", "restore_origin", "certificates", "gateway_count", "gateway_peak_cpu")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
@@ -102,6 +102,7 @@ class GetServerInfoResponse(_message.Message):
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     STORE_ID_FIELD_NUMBER: _ClassVar[int]
     RESTORE_HELD_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_ORIGIN_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     GATEWAY_COUNT_FIELD_NUMBER: _ClassVar[int]
     GATEWAY_PEAK_CPU_FIELD_NUMBER: _ClassVar[int]
@@ -123,10 +124,11 @@ class GetServerInfoResponse(_message.Message):
     replica: str
     store_id: str
     restore_held_at_ms: int
+    restore_origin: RestoreOrigin
     certificates: _containers.RepeatedCompositeFieldContainer[Certificate]
     gateway_count: int
     gateway_peak_cpu: float
-    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ..., certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., gateway_count: _Optional[int] = ..., gateway_peak_cpu: _Optional[float] = ...) -> None: ...
+    def __init__(self, version: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., namespace: _Optional[str] = ..., instance_id: _Optional[str] = ..., started_at_ms: _Optional[int] = ..., now_at_ms: _Optional[int] = ..., durability: _Optional[_Union[Durability, str]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., maintenance: bool = ..., maintenance_reason: _Optional[str] = ..., schema_version: _Optional[int] = ..., store_driver: _Optional[str] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., leader: _Optional[str] = ..., epoch: _Optional[int] = ..., replica: _Optional[str] = ..., store_id: _Optional[str] = ..., restore_held_at_ms: _Optional[int] = ..., restore_origin: _Optional[_Union[RestoreOrigin, _Mapping]] = ..., certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., gateway_count: _Optional[int] = ..., gateway_peak_cpu: _Optional[float] = ...) -> None: ...
 
 class Certificate(_message.Message):
     __slots__ = ("name", "expires_at_ms", "renewal_overdue")
@@ -138,6 +140,16 @@ class Certificate(_message.Message):
     renewal_overdue: bool
     def __init__(self, name: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., renewal_overdue: bool = ...) -> None: ...
 
+class RestoreOrigin(_message.Message):
+    __slots__ = ("restored_at_ms", "backup", "backup_at_ms")
+    RESTORED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    restored_at_ms: int
+    backup: str
+    backup_at_ms: int
+    def __init__(self, restored_at_ms: _Optional[int] = ..., backup: _Optional[str] = ..., backup_at_ms: _Optional[int] = ...) -> None: ...
+
 class GetStorageInfoRequest(_message.Message):
     __slots__ = ("skip_counts",)
     SKIP_COUNTS_FIELD_NUMBER: _ClassVar[int]
@@ -145,7 +157,7 @@ class GetStorageInfoRequest(_message.Message):
     def __init__(self, skip_counts: bool = ...) -> None: ...
 
 class GetStorageInfoResponse(_message.Message):
-    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions")
+    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases")
     DATABASE_BYTES_FIELD_NUMBER: _ClassVar[int]
     WAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     RECLAIMABLE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -163,6 +175,7 @@ class GetStorageInfoResponse(_message.Message):
     OPERATION_TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     LOST_WRITES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_DATABASES_FIELD_NUMBER: _ClassVar[int]
     database_bytes: int
     wal_bytes: int
     reclaimable_bytes: int
@@ -180,7 +193,8 @@ class GetStorageInfoResponse(_message.Message):
     operation_total_bytes: int
     lost_writes_at_ms: int
     lost_transactions: int
-    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ...) -> None: ...
+    replaced_databases: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CreateBackupRequest(_message.Message):
     __slots__ = ("label",)
@@ -199,6 +213,46 @@ class CreateBackupResponse(_message.Message):
     sha256: str
     location: str
     def __init__(self, path: _Optional[str] = ..., size_bytes: _Optional[int] = ..., sha256: _Optional[str] = ..., location: _Optional[str] = ...) -> None: ...
+
+class Backup(_message.Message):
+    __slots__ = ("path", "created_at_ms", "size_bytes", "job_count", "schema_version")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    JOB_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SCHEMA_VERSION_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    created_at_ms: int
+    size_bytes: int
+    job_count: int
+    schema_version: int
+    def __init__(self, path: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., size_bytes: _Optional[int] = ..., job_count: _Optional[int] = ..., schema_version: _Optional[int] = ...) -> None: ...
+
+class ListBackupsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListBackupsResponse(_message.Message):
+    __slots__ = ("backups", "location", "unrestored_backup")
+    BACKUPS_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    UNRESTORED_BACKUP_FIELD_NUMBER: _ClassVar[int]
+    backups: _containers.RepeatedCompositeFieldContainer[Backup]
+    location: str
+    unrestored_backup: str
+    def __init__(self, backups: _Optional[_Iterable[_Union[Backup, _Mapping]]] = ..., location: _Optional[str] = ..., unrestored_backup: _Optional[str] = ...) -> None: ...
+
+class VerifyBackupRequest(_message.Message):
+    __slots__ = ("path",)
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    def __init__(self, path: _Optional[str] = ...) -> None: ...
+
+class VerifyBackupResponse(_message.Message):
+    __slots__ = ("backup",)
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
+    backup: Backup
+    def __init__(self, backup: _Optional[_Union[Backup, _Mapping]] = ...) -> None: ...
 
 class CompactStorageRequest(_message.Message):
     __slots__ = ()

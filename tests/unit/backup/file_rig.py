@@ -19,7 +19,9 @@ class FileRig(Rig):
     def __init__(self, directory, *, later_ms=0, **policy):
         super().__init__(file_store(directory, rng=SeededRandom()))
         self.clock.advance(later_ms)
-        self.manager = BackupManager(self.store.database, Policy(**policy), self.clock)
+        self.manager = BackupManager(
+            self.store.database, Policy(**policy), self.clock, lambda: bool(self.store.cache.restore_held_at_ms)
+        )
         self.engine = InprocEngine(self.store, self.clock, held=True, file_tasks=self.manager)
 
     async def __aexit__(self, *error):
@@ -39,6 +41,13 @@ class FileRig(Rig):
         await asyncio.to_thread(self.manager._task._child.wait)
         await self.engine.advance(manager.POLL_MS)
         return await self.info()
+
+    async def inspect(self, query):
+        """List or verify backups, and return the response."""
+        call = await self.begin(query)
+        await asyncio.to_thread(self.manager._inspections._task._child.wait)
+        await self.engine.advance(manager.POLL_MS)
+        return await call
 
     async def run_scheduled_backup(self):
         self.clock.advance((await self.info()).next_backup_at_ms - self.clock.wall_ms())

@@ -153,7 +153,15 @@ ANYWHERE: dict[str, Message] = {
 
 WHOLE_BROKER = [
     f"SystemService/{name}"
-    for name in ("GetStorageInfo", "CreateBackup", "CompactStorage", "SetMaintenance", "ResumeBroker")
+    for name in (
+        "GetStorageInfo",
+        "CreateBackup",
+        "CompactStorage",
+        "SetMaintenance",
+        "ResumeBroker",
+        "ListBackups",
+        "VerifyBackup",
+    )
 ]
 
 

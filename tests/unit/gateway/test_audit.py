@@ -16,7 +16,7 @@ from tests.unit.gateway.samples import spec
 
 READS = ("Get", "List", "BatchGet", "WaitJob", "WatchEvents", "PreviewSchedule", "ReadBroadcasts")
 ADDS = {"AddJob", "AddJobBulk", "AddJobStream", "AddFlow", "AddFlowBulk", "AddFlowMerge"}
-DRY_RUNS = {"PlanRetry"}
+DRY_RUNS = {"PlanRetry", "VerifyBackup"}
 OF_WORKERS = {
     "Work",
     "ClaimJobs",

@@ -18,7 +18,14 @@ async def test_label_must_be_a_plain_name(harness, label):
     assert harness.link.sent == []
 
 
-@pytest.mark.parametrize("method", ["CreateBackup", "CompactStorage"])
+@pytest.mark.parametrize("path", ["", "../other/a.db", "/etc/a.db", "a.json", "a.db\n"])
+async def test_only_a_file_in_the_backup_location_can_be_verified(harness, path):
+    error = await harness.rejection("VerifyBackup", path=path)
+    assert error.reason == "INVALID_FIELD"
+    assert harness.link.sent == []
+
+
+@pytest.mark.parametrize("method", ["CreateBackup", "CompactStorage", "ListBackups"])
 async def test_memory_store_has_nothing_to_copy(harness, method):
     assert (await harness.rejection(method)).reason == "STORE_UNSUPPORTED"
 

@@ -45,7 +45,7 @@ IMPLEMENTED = {
     ),
     system_service_pb2: (
         "GetServerInfo ListDefinitions ReleaseDefinition GetStorageInfo CreateBackup CompactStorage SetMaintenance"
-        " ResumeBroker"
+        " ResumeBroker ListBackups VerifyBackup"
     ),
 }
 RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]
@@ -54,7 +54,7 @@ LONG_TIMEOUTS = dict.fromkeys(
     ListApprovals BatchGetFlows ListFlows RetryFlow CancelFlow RedriveJobs RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
     ObliterateQueue PlanRetry""".split(),
     30,
-) | dict.fromkeys(["CreateBackup", "CompactStorage"], STORAGE_S)
+) | dict.fromkeys(["CreateBackup", "CompactStorage", "ListBackups", "VerifyBackup"], STORAGE_S)
 
 
 def method_of(name: str) -> Any:

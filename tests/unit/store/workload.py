@@ -139,8 +139,10 @@ def workload(store: StoreDriver) -> Iterator[str]:
     transfer_marker.save(store.store.database, transfer_marker.Marker())
     yield "record a migration"
     store.store.identify("first")
+    store.store.restore_origin()
     store.store.database.run("clear_store_id")
     yield "identify the data"
+    store.store.database.run("set_restore_origin", '{"restored_at_ms": 2, "backup": "", "backup_at_ms": 1}')
     store.store.database.run("set_restore_hold", "1")
     store.store.database.run("clear_restore_hold")
     store.store.database.run("restart_held_expiries", store.now_ms, store.now_ms)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from anvilmq_broker.backup.errors import BackupError, NoSpace
+from anvilmq_broker.backup.errors import BackupError, NoBackups, NoSpace
 from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.locations.directory import DirectoryLocation
 from anvilmq_broker.backup.manifest import Listed, Manifest
@@ -55,7 +55,7 @@ def selected_backup(source: str, on_progress: OnProgress) -> Iterator[tuple[Loca
     location = open_location(source)
     backups = location.backups()
     if not backups:
-        raise BackupError(
+        raise NoBackups(
             f"{source} contains no backups; check the location, or name a backup's .db file"
         )
     newest, *older = backups

@@ -10,6 +10,15 @@ from typing import Final
 import msgspec
 
 LABEL_PATTERN: Final = r"[A-Za-z0-9._-]{1,63}"
+BACKUP_FILE_PATTERN: Final = r"[A-Za-z0-9._-]{1,252}\.db"
+
+
+class RestoreOrigin(msgspec.Struct, frozen=True):
+    """The fields of the RestoreOrigin message. A restored database stores them as JSON."""
+
+    restored_at_ms: int
+    backup: str
+    backup_at_ms: int
 
 
 class GetStorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=500):
@@ -41,6 +50,7 @@ class StorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=501):
     lost_transactions: int = 0
     next_receipt: tuple[int, str, str] | None = None
     """If set, more receipts remain. Pass it as `first_receipt` to count them."""
+    replaced_databases: tuple[str, ...] = ()
 
 
 class CreateBackup(msgspec.Struct, frozen=True, array_like=True, tag=502):
@@ -56,6 +66,34 @@ class CreatedBackup(msgspec.Struct, frozen=True, array_like=True, tag=503):
     size_bytes: int
     sha256: str
     location: str
+
+
+class ListBackups(msgspec.Struct, frozen=True, array_like=True, tag=507):
+    """List the backups in the configured location. Returns BackupList."""
+
+
+class VerifyBackup(msgspec.Struct, frozen=True, array_like=True, tag=508):
+    """Check that a backup could be restored. Returns a BackupList with only that backup."""
+
+    path: str
+
+
+class StoredBackup(msgspec.Struct, frozen=True, array_like=True):
+    """The fields of the Backup message."""
+
+    path: str
+    created_at_ms: int
+    size_bytes: int = 0
+    job_count: int = 0
+    schema_version: int = 0
+
+
+class BackupList(msgspec.Struct, frozen=True, array_like=True, tag=509):
+    """The fields of ListBackupsResponse."""
+
+    backups: list[StoredBackup]
+    location: str
+    unrestored_backup: str = ""
 
 
 class CompactStorage(msgspec.Struct, frozen=True, array_like=True, tag=504):
@@ -75,5 +113,8 @@ class SetMaintenance(msgspec.Struct, frozen=True, array_like=True, tag=506):
     reason: str = ""
 
 
-StorageQuery = GetStorageInfo | CreateBackup | CompactStorage | SetMaintenance
-StorageResult = StorageInfo | CreatedBackup | CompactedStorage
+BackupInspection = ListBackups | VerifyBackup
+FileQuery = CreateBackup | CompactStorage | BackupInspection
+"""The queries that run in a child process."""
+StorageQuery = GetStorageInfo | SetMaintenance | FileQuery
+StorageResult = StorageInfo | CreatedBackup | CompactedStorage | BackupList

@@ -102,6 +102,8 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "GetServerInfo": Rule((), QueueCheck.TOKEN),
         "GetStorageInfo": Rule(("read", "admin"), QueueCheck.ALL),
         "CreateBackup": Rule(ADMIN, QueueCheck.ALL),
+        "ListBackups": Rule(ADMIN, QueueCheck.ALL),
+        "VerifyBackup": Rule(ADMIN, QueueCheck.ALL),
         "CompactStorage": Rule(ADMIN, QueueCheck.ALL),
         "SetMaintenance": Rule(ADMIN, QueueCheck.ALL),
         "ResumeBroker": Rule(ADMIN, QueueCheck.ALL),

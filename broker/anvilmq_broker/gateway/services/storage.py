@@ -45,6 +45,32 @@ async def create_backup(
     return pb.CreateBackupResponse(**asdict(backup))
 
 
+async def list_backups(
+    context: Context, _call: Call, _request: pb.ListBackupsRequest
+) -> pb.ListBackupsResponse:
+    """List the backups in the broker's backup location."""
+    listed = await context.long_poll(context.query(storage.ListBackups(), storage.BackupList))
+    # A restored database is expected to find its original's backups.
+    is_restored = context.broker.hello.restore_origin is not None
+    return pb.ListBackupsResponse(
+        backups=[pb.Backup(**asdict(backup)) for backup in listed.backups],
+        location=listed.location,
+        unrestored_backup="" if is_restored else listed.unrestored_backup,
+    )
+
+
+async def verify_backup(
+    context: Context, _call: Call, request: pb.VerifyBackupRequest
+) -> pb.VerifyBackupResponse:
+    """Check that a backup in the broker's backup location could be restored."""
+    if not re.fullmatch(storage.BACKUP_FILE_PATTERN, request.path):
+        raise invalid("path", "must be the name of a .db file in the backup location")
+    verified = await context.long_poll(
+        context.query(storage.VerifyBackup(request.path), storage.BackupList)
+    )
+    return pb.VerifyBackupResponse(backup=pb.Backup(**asdict(verified.backups[0])))
+
+
 async def compact_storage(
     context: Context, _call: Call, _request: pb.CompactStorageRequest
 ) -> pb.CompactStorageResponse:

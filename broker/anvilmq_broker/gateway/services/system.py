@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import asdict
+
 from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
 from anvilmq_broker.domain.messages.owners import (
     DefinitionPage,
@@ -29,6 +31,7 @@ async def get_server_info(
     """Return the broker's version, features, limits and storage settings."""
     info = await context.query(GetInfo(), Info)
     hello = context.broker.hello
+    origin = hello.restore_origin
     return pb.GetServerInfoResponse(
         version=context.identity.version,
         caller=_caller_message(call) if request.include_caller else None,
@@ -47,6 +50,7 @@ async def get_server_info(
         leader=hello.leader,
         epoch=hello.epoch,
         store_id=hello.store_id,
+        restore_origin=pb.RestoreOrigin(**asdict(origin)) if origin else None,
         replica=context.identity.replica,
         certificates=[
             pb.Certificate(

@@ -10,3 +10,12 @@ INSERT INTO meta (key, value) VALUES ('store_id', :value);
 -- name: clear_store_id
 -- Make the next engine choose a new identity.
 DELETE FROM meta WHERE key = 'store_id';
+
+-- name: get_restore_origin
+-- Get the record of the restore that created the data.
+SELECT value FROM meta WHERE key = 'restore_origin';
+
+-- name: set_restore_origin
+-- Record the restore that created the data.
+-- params: value text
+INSERT INTO meta (key, value) VALUES ('restore_origin', :value) ON CONFLICT (key) DO UPDATE SET value = excluded.value;

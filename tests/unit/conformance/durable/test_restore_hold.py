@@ -5,7 +5,9 @@ import pytest
 from anvilmq_broker.domain.messages.checkpoints import Kind, SendSignal, Status
 from anvilmq_broker.domain.messages.flows import CancelFlow
 from anvilmq_broker.domain.messages.maintenance import ResumeBroker
+from anvilmq_broker.domain.messages.storage import RestoreOrigin
 from anvilmq_broker.store.protocol import Expires
+from tests.support import restores
 from tests.support.durable import for_signal, suspend
 from tests.support.graphs import add_graph, step
 from tests.support.rules import rule
@@ -60,3 +62,12 @@ def test_time_limits_that_begin_during_a_hold_start_when_it_ends(store, clock):
     assert [store.job(job).expires_at_ms - start_ms for job in (earlier, dated)] == [5_000, 6_000]
     store.reap(expired=limited)
     assert {job.name for job in store.claim(9)} == {"destroy", "publish", "work", store.job(relative).name}
+
+
+def test_restore_by_another_program_is_dated_by_its_last_write_even_if_it_is_finished_twice(store):
+    store.store.identify("original")
+    last_write_ms = store.opening.now_ms
+    for delay_ms in (60_000, 120_000):
+        opening = restores.restore_in_place(store.store, last_write_ms + delay_ms)
+    assert opening.restore_held_at_ms
+    assert store.store.restore_origin() == RestoreOrigin(last_write_ms + 60_000, "", last_write_ms)

@@ -32,6 +32,10 @@ CREATED_MARKER: Final = "database.made"
 STAGING: Final = "copy.tmp"
 """A directory for the copy of the database that a backup or compaction is writing."""
 COMPACT_COPY: Final = f"{STAGING}/anvilmq.db"
+DOWNLOADS: Final = "download.tmp"
+"""A directory for the copy of a remote backup that a running broker is verifying."""
+REPLACED: Final = "replaced"
+"""A directory in which the operator keeps each data directory that a restore has replaced."""
 BALLAST_FILE: Final = "ballast"
 BALLAST_BYTES: Final = 64 << 20
 """Size of the reserve file in production."""
@@ -187,6 +191,12 @@ def mark_created(directory: Path) -> None:
 def remove_temporary_copies(directory: Path) -> None:
     """Delete the files of an unfinished backup or compaction."""
     shutil.rmtree(directory / STAGING, ignore_errors=True)
+
+
+def replaced_databases(directory: Path) -> tuple[str, ...]:
+    """Return the relative paths of the data directories that restores have replaced, oldest first."""
+    databases = sorted(directory.glob(f"{REPLACED}/*/{DATABASE}"))
+    return tuple(f"{REPLACED}/{path.parents[1].name}" for path in databases)
 
 
 def create_directory(directory: Path) -> list[Path]:
