@@ -292,17 +292,21 @@ spec:
                           broker is stopped during the copy. Remove postgres afterwards. Defaults to false.
               backup:
                 type: object
-                description: Where and when to back up the broker. Changing these settings restarts it.
+                description: >-
+                  Where and when to back up the broker. Changing these settings restarts it. Without s3 and claimName,
+                  the location and every other unset field come from the chart's brokerDefaults.backup.
                 x-kubernetes-validations:
-                - rule: has(self.s3) != has(self.claimName)
+                - rule: "!has(self.s3) || !has(self.claimName)"
                   message: set exactly one of s3 and claimName
-                - rule: "!has(self.restoreSource) || has(self.restoreFrom)"
+                - rule: "!has(self.restoreSource) || has(self.restoreFrom) || !(has(self.s3) || has(self.claimName))"
                   fieldPath: .restoreFrom
-                  message: restoreSource has no effect without restoreFrom; set it to latest or to a file name
-                - rule: "!has(self.restoreHold) || !self.restoreHold || has(self.restoreFrom)"
+                  message: restoreSource has no effect without restoreFrom; set it to auto, latest or a file name
+                - rule: >-
+                    !has(self.restoreHold) || !self.restoreHold || has(self.restoreFrom) ||
+                    !(has(self.s3) || has(self.claimName))
                   fieldPath: .restoreFrom
-                  message: restoreHold has no effect without restoreFrom; set it to latest or to a file name
-                - rule: "!self.?restoreSource.?url.hasValue() || has(self.s3)"
+                  message: restoreHold has no effect without restoreFrom; set it to auto, latest or a file name
+                - rule: "!self.?restoreSource.?url.hasValue() || !has(self.claimName)"
                   fieldPath: .restoreSource.url
                   message: the source uses the endpoint and credentials of s3; set s3 too
                 - rule: "!has(self.claimName) || self.?restoreSource.?claimName.orValue('') != self.claimName"
@@ -366,16 +370,18 @@ spec:
                   restoreFrom:
                     type: string
                     description: >-
-                      Backup to restore at startup if the volume has no database: either "latest" or the name of a .db
-                      file in the backup location or in restoreSource. Existing data is never replaced. If the backup is
-                      missing or damaged, the broker does not start.
+                      Backup to restore at startup if the volume has no database. With "auto", the broker restores the
+                      newest backup with a hold, or starts empty if the location has none. With "latest" or the name of a
+                      .db file, the backup must exist. Existing data is never replaced. If the location is unreachable or
+                      the backup is damaged, the broker does not start.
                     maxLength: 255
-                    pattern: ^(latest|[A-Za-z0-9._-]+\.db)$
+                    pattern: ^(auto|latest|[A-Za-z0-9._-]+\.db)$
                   restoreHold:
                     type: boolean
                     description: >-
                       After restoreFrom has restored a backup, start no job and pass no timeout or tick until someone runs
-                      `kubectl anvilmq admin resume`. The Broker stays Ready. This needs a broker of version 0.5 or later.
+                      `kubectl anvilmq admin resume`. The Broker stays Ready. Defaults to true with "auto", and
+                      otherwise to false. This needs a broker of version 0.5 or later.
                   restoreSource:
                     type: object
                     description: >-
@@ -1019,6 +1025,18 @@ spec:
                     type: string
                     description: Time of the latest failed upgrade for which a notice was sent.
                     maxLength: 64
+                  data:
+                    type: string
+                    description: The reason and the database of the latest loss of data for which a notice was sent.
+                    maxLength: 128
+                  hold:
+                    type: string
+                    description: Time of the latest hold after a restore for which a notice was sent.
+                    maxLength: 64
+                  backup:
+                    type: string
+                    description: Start of the latest series of failed backups for which a notice was sent.
+                    maxLength: 64
                   error:
                     type: string
                     description: Why the namespace's notices cannot be sent, if they cannot.
@@ -1034,6 +1052,68 @@ spec:
                   Reason of the condition that most needs attention. If there is none, it is UpgradeFailed after a failed
                   upgrade, RestoreHeld during a restore's hold, BackupFailed after a failed backup, and otherwise Available.
                 maxLength: 128
+              database:
+                type: object
+                description: The database that the broker last served.
+                properties:
+                  id:
+                    type: string
+                    description: ID of the database. A new database or a restore changes it.
+                    maxLength: 64
+                  reason:
+                    type: string
+                    description: The reason that the DataIntact condition gives for this database.
+                    maxLength: 128
+                  message:
+                    type: string
+                    description: Where the database came from, if it was restored or replaced.
+                    maxLength: 1024
+                  checking:
+                    type: boolean
+                    description: Whether the backup location has yet to be searched for another database's backups.
+              restore:
+                type: object
+                description: The latest restore that `kubectl anvilmq restore` has requested.
+                properties:
+                  id:
+                    type: string
+                    description: ID of the request. The previous database is kept on the volume as replaced/ID.
+                    maxLength: 63
+                  backup:
+                    type: string
+                    description: File name of the backup, or the name of a replaced database.
+                    maxLength: 255
+                  image:
+                    type: string
+                    description: Image that restores and then serves the data.
+                    maxLength: 512
+                  hold:
+                    type: boolean
+                    description: Whether the restored broker starts on hold.
+                  phase:
+                    type: string
+                    enum: [Verifying, Stopping, Restoring, Starting, BackingUp, Completed, Refused, Failed]
+                    description: Progress of the restore. Refused means that the data is unchanged.
+                  time:
+                    type: string
+                    format: date-time
+                    description: Time when the phase or the latest attempt began.
+                    maxLength: 64
+                  message:
+                    type: string
+                    description: The current step, the result, or why the restore was refused.
+                    maxLength: 1024
+                  attempts:
+                    type: integer
+                    format: int32
+                    description: Number of pods that have been created, until the last one is deleted.
+                    minimum: 0
+                    maximum: 100
+              backupFailureTime:
+                type: string
+                format: date-time
+                description: Time since which backups have been failing. It is absent after a successful backup.
+                maxLength: 64
               restoreHoldTime:
                 type: string
                 format: date-time
@@ -1102,7 +1182,7 @@ spec:
                       maxLength: 64
                     backup:
                       type: string
-                      description: File name of the backup, which can be used in spec.backup.restoreFrom.
+                      description: File name of the backup, which `kubectl anvilmq restore` accepts.
                       maxLength: 255
                     message:
                       type: string
@@ -1185,7 +1265,7 @@ spec:
                     maxLength: 64
                   lastBackup:
                     type: string
-                    description: File name of the last successful backup, which can be used in spec.backup.restoreFrom.
+                    description: File name of the last successful backup, which `kubectl anvilmq restore` accepts.
                     maxLength: 255
                   nextTime:
                     type: string
@@ -1199,7 +1279,8 @@ spec:
               conditions:
                 type: array
                 description: >-
-                  The Ready, Reconciling, Stalled, Suspended, Reachable and UpToDate conditions, and DatabaseAvailable on PostgreSQL.
+                  The Ready, Reconciling, Stalled, Suspended, Reachable, UpToDate and DataIntact conditions, and
+                  DatabaseAvailable on PostgreSQL.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

@@ -162,13 +162,14 @@ cronjobs:
     - ANVILMQ_TEST_CAUSE_SECONDS=60 make e2e-cluster ARGS=tests/e2e/kubernetes/cronjobs
 
 argocd:
-  tests: Syncs, releases, actions and the switch from CronJobs with Argo CD, on kind
+  tests: Syncs, releases, actions, restores and the switch from CronJobs with Argo CD, on kind
   needs: *cluster
   run:
+    - $BIN/python -m tests.support.seaweedfs
     - make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
 
 nodes:
-  tests: Killed, cut-off and drained nodes, on kind with two workers
+  tests: Killed, cut-off, deleted and drained nodes, on kind with two workers
   needs: *cluster
   run:
     - CLUSTER_WORKERS=2 make e2e-cluster ARGS="-s tests/e2e/kubernetes/nodes"

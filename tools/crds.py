@@ -35,7 +35,7 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "tls": (),
     "networkPolicy": (),
     "serviceAccount": (),
-    "backup": ("s3", "schedule", "keep"),
+    "backup": ("s3", "schedule", "keep", "restoreFrom", "restoreHold"),
 }
 """Broker spec fields allowed in brokerDefaults, with their allowed subfields. An empty tuple allows all subfields."""
 KUSTOMIZE: Final = ROOT / "deploy" / "kustomize" / "references" / "name-references.yaml"
@@ -132,6 +132,14 @@ def _values(broker: Mapping[str, Any]) -> str:
     values["properties"]["brokerDefaults"]["properties"] = {
         name: _only(fields[name], parts) for name, parts in BROKER_DEFAULTS.items()
     }
+    # One file name cannot suit every namespace, and "latest" would stop each new one.
+    backup = values["properties"]["brokerDefaults"]["properties"]["backup"]
+    backup["properties"]["restoreFrom"] = {
+        "type": "string",
+        "description": "Restore the newest backup into an empty volume, or start empty if there is none.",
+        "enum": ["auto"],
+    }
+    backup["dependencies"] = {"restoreFrom": ["s3"]}
     values["properties"]["podTemplate"]["properties"]["securityContext"] = fields["podTemplate"]["properties"][
         "securityContext"
     ]

@@ -45,6 +45,8 @@ class Environment(msgspec.Struct, frozen=True):
     """Set by the kubectl plugin. Returns the flow ID of a FlowRun, or raises CommandExit."""
     broker_outage: Callable[[], str] = str
     """Set by the kubectl plugin. Returns why the Broker is not ready, or an empty string."""
+    lost_data: Callable[[], str] = str
+    """Set by the kubectl plugin. Returns why the Broker may have lost its data, or an empty string."""
 
 
 class Cli:
@@ -58,6 +60,7 @@ class Cli:
         self.operator_problem = environment.operator_problem
         self.pool_reports = environment.pool_reports
         self.broker_outage = environment.broker_outage
+        self.lost_data = environment.lost_data
 
     @cached_property
     def clock(self) -> Clock:

@@ -48,6 +48,8 @@ TRIGGER: Final = f"{GROUP}/trigger"
 """Annotation that asks a JobScheduler for one run. Its value is UID/REQUEST_ID, so a copy of the resource ignores it."""
 TEST_NOTICE: Final = f"{GROUP}/test-notice"
 """Annotation on a Broker that asks for a test notice whenever its value changes."""
+ACKNOWLEDGE_DATABASE: Final = f"{GROUP}/acknowledge-database"
+"""Annotation on a Broker that names the ID of a database which is known to lack earlier data."""
 RUN_RECORD: Final = f"{GROUP}/run"
 """Annotation that repeats the essentials of a FlowRun's status, because cluster restores drop the status."""
 
@@ -244,15 +246,25 @@ class RestoreSource(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class Backup(msgspec.Struct, frozen=True, rename="camel"):
-    """Backup settings. Exactly one of `s3` and `claim_name` is set."""
+    """Backup settings. After `broker_spec`, exactly one of `s3` and `claim_name` is set."""
 
     s3: S3 | None = None
     claim_name: str = ""
     schedule: str = ""
     keep: int | None = None
     restore_from: str = ""
-    restore_hold: bool = False
+    restore_hold: bool | None = None
     restore_source: RestoreSource | None = None
+
+    @property
+    def is_auto(self) -> bool:
+        """Whether an empty volume gets the newest backup if there is one, and otherwise stays empty."""
+        return self.restore_from == "auto"
+
+    @property
+    def holds(self) -> bool:
+        """Whether the broker is on hold after `restore_from` has restored a backup."""
+        return self.is_auto if self.restore_hold is None else self.restore_hold
 
 
 class GroupToken(msgspec.Struct, frozen=True, rename="camel"):
@@ -340,15 +352,35 @@ def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: st
         {**spec, **{name: {**values, **spec.get(name, {})} for name, values in sections.items()}},
         BrokerSpec,
     )
-    if parsed.backup is not None or not defaults.backup or parsed.storage.store is Store.POSTGRES:
+    has_location = parsed.backup is not None and (parsed.backup.s3 or parsed.backup.claim_name)
+    if has_location or parsed.storage.store is Store.POSTGRES:
         return parsed
-    backup = parse(defaults.backup, Backup)
+    if parsed.backup is None and not defaults.backup:
+        return parsed
+    return msgspec.structs.replace(
+        parsed, backup=_inherited_backup(spec.get("backup") or {}, defaults, namespace)
+    )
+
+
+def _inherited_backup(own: Mapping[str, Any], defaults: BrokerDefaults, namespace: str) -> Backup:
+    """Apply a Broker's own fields, which include no location, to the default settings."""
+    backup = parse({**defaults.backup, **own}, Backup)
+    if backup.s3 is None and not defaults.backup:
+        raise Malformed(
+            "spec.backup: set exactly one of s3 and claimName, because the chart's "
+            "brokerDefaults.backup has no location to inherit"
+        )
+    if (backup.restore_source or own.get("restoreHold")) and not backup.restore_from:
+        raise Malformed(
+            "spec.backup: restoreSource and restoreHold have no effect without restoreFrom; "
+            "set it to auto"
+        )
     if backup.s3 is not None:
         # Brokers must not share a prefix, because `restoreFrom: latest` could pick another broker's
         # backup.
         s3 = msgspec.structs.replace(backup.s3, url=f"{backup.s3.url.rstrip('/')}/{namespace}")
         backup = msgspec.structs.replace(backup, s3=s3)
-    return msgspec.structs.replace(parsed, backup=backup)
+    return backup
 
 
 DEFAULT_SIZE: Final = "10Gi"

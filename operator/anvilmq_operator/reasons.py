@@ -20,6 +20,7 @@ class Condition(StrEnum):
     DATABASE_AVAILABLE = "DatabaseAvailable"
     REACHABLE = "Reachable"
     UP_TO_DATE = "UpToDate"
+    DATA_INTACT = "DataIntact"
 
 
 class Status(StrEnum):
@@ -40,6 +41,13 @@ class Reason(StrEnum):
     NODE_NOT_READY = "NodeNotReady"
     SUSPENDED = "Suspended"
     MIGRATING = "Migrating"
+    RESTORING = "Restoring"
+    # Broker: DataIntact
+    UNCHANGED = "Unchanged"
+    RESTORED = "Restored"
+    DATABASE_REPLACED = "DatabaseReplaced"
+    BACKUP_NOT_RESTORED = "BackupNotRestored"
+    VOLUME_DELETING = "VolumeDeleting"
     # Broker: DatabaseAvailable
     CONNECTED = "Connected"
     NOT_CONNECTED = "NotConnected"
@@ -204,6 +212,7 @@ _COMMON: Final[Mapping[tuple[Condition, Status], frozenset[Reason]]] = {
             Reason.DELETING,
             Reason.ROLLING_OUT,
             Reason.MIGRATING,
+            Reason.RESTORING,
         }
     ),
     (Condition.RECONCILING, Status.FALSE): frozenset(
@@ -231,6 +240,7 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
                 Reason.NODE_NOT_READY,
                 Reason.SUSPENDED,
                 Reason.MIGRATING,
+                Reason.RESTORING,
             }
         )
         | STALLED,
@@ -241,6 +251,11 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         (Condition.DATABASE_AVAILABLE, Status.TRUE): frozenset({Reason.CONNECTED}),
         (Condition.DATABASE_AVAILABLE, Status.FALSE): DATABASE_PROBLEMS,
         (Condition.DATABASE_AVAILABLE, Status.UNKNOWN): frozenset({Reason.NOT_CONNECTED}),
+        (Condition.DATA_INTACT, Status.TRUE): frozenset({Reason.UNCHANGED, Reason.RESTORED}),
+        (Condition.DATA_INTACT, Status.FALSE): frozenset(
+            {Reason.DATABASE_REPLACED, Reason.BACKUP_NOT_RESTORED, Reason.VOLUME_DELETING}
+        ),
+        (Condition.DATA_INTACT, Status.UNKNOWN): frozenset({Reason.NOT_SERVING}),
         (Condition.UP_TO_DATE, Status.TRUE): frozenset({Reason.CURRENT, Reason.PINNED}),
         (Condition.UP_TO_DATE, Status.FALSE): frozenset(
             {

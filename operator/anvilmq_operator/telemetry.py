@@ -53,6 +53,12 @@ class Telemetry:
             "broker_namespace",
             "lost_node",
         )
+        self.lost_data = self._gauge(
+            "broker_data_lost",
+            "1 while a Broker's DataIntact condition is False, with the condition's reason.",
+            "broker_namespace",
+            "reason",
+        )
         self.upgrades = self._gauge(
             "broker_upgrade",
             "1 for each Broker whose upgrade to the default image is waiting, upgrading or failed.",

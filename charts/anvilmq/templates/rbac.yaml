@@ -62,10 +62,10 @@
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, delete]
-# This pod migrates data between stores, and reports its progress in its log.
+# These pods migrate data between stores and restore backups. The first reports its progress in its log.
 - apiGroups: [""]
   resources: [pods]
-  resourceNames: [anvilmq-migrate]
+  resourceNames: [anvilmq-migrate, anvilmq-restore]
   verbs: [create, patch]
 - apiGroups: [""]
   resources: [pods/log]

@@ -7,9 +7,7 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from importlib import metadata
-from typing import Final, Literal
-
-import msgspec
+from typing import Final
 
 from anvilmq import errors
 from anvilmq._transport.channel import is_local
@@ -17,6 +15,8 @@ from anvilmq.admin import Admin
 from anvilmq.tooling import health, job_reasons, old_approvals, time_text
 from anvilmq.tooling.connection import Settings, proxy_variable
 from anvilmq_cli import exits
+from anvilmq_cli.admin.backup_checks import check_backups
+from anvilmq_cli.admin.findings import Finding
 from anvilmq_cli.admin.slot_lines import SlotLines
 from anvilmq_cli.calls.paging import pages
 from anvilmq_cli.context import Cli, PoolReport
@@ -68,15 +68,6 @@ _QUEUE_CHECKS: Final[dict[health.QueueCondition, tuple[str, str, str, str]]] = {
 """For each condition, the name of the check, its text without and with the condition, and the remedy."""
 
 
-class Finding(msgspec.Struct, frozen=True):
-    """The result of one check."""
-
-    check: str
-    status: Literal["ok", "warning", "failed", "skipped"]
-    detail: str
-    remedy: str = ""
-
-
 async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
     """Yield each result as it becomes known. If the broker cannot be reached, the last result gives the cause."""
     try:
@@ -84,6 +75,8 @@ async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
             yield _check_operator(cli.operator_problem())
         if outage := cli.broker_outage():
             yield Finding("broker", "failed", outage)
+        if loss := cli.lost_data():
+            yield Finding("data", "failed", loss)
         for pool in cli.pool_reports():
             yield _check_pool(pool)
         settings = cli.resolve_connection().read_settings()
@@ -175,7 +168,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
     # `names` are the findings to report as skipped if the broker refuses the check. The list is
     # empty for a check that prints nothing unless it finds a problem.
     for names, check in (
-        (["storage"], partial(_check_storage, info.now_at_ms)),
+        (["storage"], partial(_check_storage, info)),
         (["workers", "attempts"], _check_queues),
         (["schedules"], _check_schedules),
         ([], partial(_check_templates, info.now_at_ms)),
@@ -244,7 +237,9 @@ def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding
         )
 
 
-async def _check_storage(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
+async def _check_storage(
+    info: system.GetServerInfoResponse, admin: Admin
+) -> AsyncIterator[Finding]:
     storage = await admin.get_storage_info(system.GetStorageInfoRequest(skip_counts=True))
     detail = (
         f"{storage.database_bytes >> 20:,} MiB used, {storage.disk_free_bytes >> 20:,} MiB free"
@@ -265,7 +260,7 @@ async def _check_storage(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
         yield Finding("storage", "ok", detail)
     if (
         storage.lost_transactions
-        and (age_ms := now_ms - storage.lost_writes_at_ms) < _LOST_WRITES_SHOWN_MS
+        and (age_ms := info.now_at_ms - storage.lost_writes_at_ms) < _LOST_WRITES_SHOWN_MS
     ):
         cause, remedy = (
             ("a damaged write-ahead log", "check the disk")
@@ -274,13 +269,8 @@ async def _check_storage(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
         )
         detail = f"{cause} lost at least {storage.lost_transactions:,} acknowledged transactions {time_text.short(age_ms)} ago"
         yield Finding("writes", "warning", detail, f"Add the missing jobs again, and {remedy}.")
-    if storage.last_backup_error:
-        yield Finding(
-            "backup",
-            "failed",
-            storage.last_backup_error,
-            "Fix the cause, then run `anvilmq admin backup`.",
-        )
+    async for finding in check_backups(admin, info, storage):
+        yield finding
 
 
 async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:

@@ -19,14 +19,13 @@ _UNAVAILABLE = ("(Forbidden)", "doesn't have a resource type")
 
 def ready_condition(resource: dict[str, Any]) -> dict[str, Any]:
     """Return a resource's Ready condition, or an empty dictionary if it has none yet."""
-    return next(
-        (
-            item
-            for item in resource.get("status", {}).get("conditions", ())
-            if item["type"] == "Ready"
-        ),
-        {},
-    )
+    return find_condition(resource, "Ready")
+
+
+def find_condition(resource: dict[str, Any], name: str) -> dict[str, Any]:
+    """Return a resource's condition of the given type, or an empty dictionary."""
+    conditions = resource.get("status", {}).get("conditions", ())
+    return next((item for item in conditions if item["type"] == name), {})
 
 
 class Kubectl:
@@ -60,6 +59,15 @@ class Kubectl:
                     exits.UNREACHABLE, f"error: kubectl cannot read {resource}: {detail}"
                 )
         return dict(json.loads(result.stdout or "{}"))
+
+    def annotate(self, resource: str, name: str, value: str) -> None:
+        """Set an annotation on an object."""
+        command = self._command("annotate", resource, f"{name}={value}", "--overwrite")
+        if subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode:
+            raise exits.CommandExit(
+                exits.UNREACHABLE,
+                f"error: kubectl cannot annotate {resource}: check your context and permissions",
+            )
 
     def can(self, verb: str, resource: str, *flags: str) -> bool:
         """Return whether the user has a permission."""

@@ -13,7 +13,7 @@ import typer
 
 from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_cli.context import Cli, Environment
-from anvilmq_cli.input.options import option
+from anvilmq_cli.input.options import DryRun, Yes, argument, option
 from anvilmq_cli.main import (
     build_app,
     reduce_garbage_collection,
@@ -24,7 +24,7 @@ from anvilmq_cli.main import (
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_cli.plugin.flow_runs import find_flow
 from anvilmq_cli.plugin.kubectl import Kubectl
-from anvilmq_cli.plugin.missing import broker_outage, unapplied_resource
+from anvilmq_cli.plugin.missing import broker_outage, lost_data, unapplied_resource
 from anvilmq_cli.plugin.operator_check import operator_problem
 from anvilmq_cli.plugin.pools import pool_reports
 from anvilmq_cli.plugin.status import print_status
@@ -62,6 +62,7 @@ def main() -> NoReturn:
             partial(unapplied_resource, kubectl),
             partial(find_flow, kubectl),
             partial(broker_outage, kubectl),
+            partial(lost_data, kubectl),
         )
         command = build_command(kubectl, selected_command(sys.argv[1:]))
         sys.exit(run(sys.argv[1:], environment, command, "kubectl anvilmq"))
@@ -73,12 +74,37 @@ def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
     def status(cli: Cli) -> int:
         """Show the Broker's conditions, pod, volume and recent warnings, and the WorkerPools.
 
-        This works while the broker is down. The exit code is 1 if the Broker is not ready, stalled or unreachable, if a
-        pool is not ready, if notices cannot be sent, or if the operator is not running.
+        This works while the broker is down. The exit code is 1 if the Broker is not ready, stalled or unreachable, if it
+        may have lost its data, if a pool is not ready, if notices cannot be sent, or if the operator is not running.
         """
         return print_status(cli, kubectl)
 
+    async def restore(
+        cli: Cli,
+        backup: Annotated[
+            str | None,
+            argument("[BACKUP]", "File name of a backup, or replaced/ID. Omit it to list them."),
+        ] = None,
+        *,
+        hold: Annotated[
+            bool,
+            option("--hold", "Start no job and pass no timeout or tick until `admin resume`."),
+        ] = False,
+        dry_run: DryRun = False,
+        yes: Yes = False,
+    ) -> None:
+        """Replace the broker's database with a backup, or list the backups.
+
+        The backup is verified first, and the current database is kept on the volume. The operator
+        performs the restore once, even if this command is interrupted. The exit code is 1 if the
+        backup cannot be restored.
+        """
+        from anvilmq_cli.plugin import restore as command
+
+        await command.restore(cli, kubectl, backup, hold=hold, dry_run=dry_run, yes=yes)
+
     app = build_app(only, is_plugin=True)
+    register(app, "restore", restore)
     register(app, "status", status, prints_data=False, connects=False)
     command = typer.main.get_command(app)
     _add_options(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from anvilmq_cli.plugin.kubectl import Kubectl, ready_condition
+from anvilmq_cli.plugin.kubectl import Kubectl, find_condition, ready_condition
 
 if TYPE_CHECKING:
     from anvilmq.errors import AnvilError
@@ -26,6 +26,12 @@ def broker_outage(kubectl: Kubectl) -> str:
     return (
         f"{ready['reason']}: {ready.get('message', '')}" if ready.get("status") == "False" else ""
     )
+
+
+def lost_data(kubectl: Kubectl) -> str:
+    """Return why the Broker may have lost its data, or an empty string."""
+    data = find_condition(kubectl.get("brokers.anvilmq.io/default", optional=True), "DataIntact")
+    return data["message"] if data.get("status") == "False" else ""
 
 
 def unapplied_resource(kubectl: Kubectl, error: AnvilError) -> str | None:

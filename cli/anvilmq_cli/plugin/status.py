@@ -48,6 +48,7 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
             else "none; check that the operator is running and watches this namespace",
         ),
         ("Backup", status.get("backup", {}).get("error", "")),
+        ("Restore", _describe_restore(status.get("restore"))),
         ("Notices", notice_error),
         ("Store", status.get("store", "")),
         ("Leader", f"{status['leader']} (epoch {status['epoch']})" if "leader" in status else ""),
@@ -62,6 +63,7 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
         states.get("Ready") == "True"
         and states.get("Stalled") != "True"
         and states.get("Reachable") != "False"
+        and states.get("DataIntact") != "False"
     )
     return (
         exits.SUCCESS
@@ -82,6 +84,10 @@ def _describe_condition(condition: dict[str, str]) -> str:
     return f"{condition['status']} ({condition['reason']}) {condition.get('message', '')}".strip()
 
 
+def _describe_restore(restore: dict[str, Any] | None) -> str:
+    return f"{restore['phase']} at {restore['time']}: {restore['message']}" if restore else ""
+
+
 def _describe_pod(pod: dict[str, Any]) -> str:
     restarts = sum(
         container["restartCount"] for container in pod["status"].get("containerStatuses", ())
@@ -98,7 +104,8 @@ def _describe_pod(pod: dict[str, Any]) -> str:
 def _describe_claim(claim: dict[str, Any]) -> str:
     if not claim:
         return ""
-    return f"{claim['status']['phase']}, {claim['status'].get('capacity', {}).get('storage', 'not provisioned')}"
+    phase = "Terminating" if "deletionTimestamp" in claim["metadata"] else claim["status"]["phase"]
+    return f"{phase}, {claim['status'].get('capacity', {}).get('storage', 'not provisioned')}"
 
 
 def _ready_since(pod: dict[str, Any]) -> str:

@@ -12,14 +12,17 @@ from anvilmq import errors
 from anvilmq_common.tokens_file import TokensInvalid
 from anvilmq_operator import certificates, conditions, model
 from anvilmq_operator.clients import kube, observe, replicas
+from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.controllers import broker_events
 from anvilmq_operator.controllers.context import RESYNC, Context
+from anvilmq_operator.controllers.restores import Restorer
 from anvilmq_operator.controllers.upgrades import Step
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.model import EffectiveBroker
 from anvilmq_operator.plan import broker as plan
 from anvilmq_operator.plan import (
     broker_status,
+    data_loss,
     definition,
     drift,
     image_changes,
@@ -30,7 +33,7 @@ from anvilmq_operator.plan import (
 from anvilmq_operator.plan.broker_status import Outcome
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState
-from anvilmq_operator.reasons import Condition, Reason
+from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens as t
 from anvilmq_proto.v1 import system_service_pb2
@@ -92,6 +95,7 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
     """Clear a deleted Broker's cached state, and schedule a replacement if other resources still need one."""
     ctx.registry.forget_broker(namespace)
     ctx.upgrades.forget(namespace)
+    ctx.slow_calls.forget(namespace)
     ctx.expansion_rejected.pop(namespace, None)
     ctx.broker_backoff.forget(namespace)
     await ctx.brokers.forget(namespace)
@@ -128,8 +132,9 @@ class _Reconciliation:
         """Whether the broker has yet to load a new token."""
         self._previous_upgrade_reason = conditions.reason_of(resource.status, Condition.UP_TO_DATE)
         self._connection_error = ""
-        self._restore_held_at_ms = 0
-        """When a restore from a backup paused the broker, or 0 if it is not paused."""
+        self._info: system_service_pb2.GetServerInfoResponse | None = None
+        """The broker's latest description of itself, if it has responded."""
+        self._restorer = Restorer(ctx, resource, self._broker, self._with_image)
         # Access tokens for the broker, in case it needs new ones. They are generated here, so that
         # every pass of the loop in `run` uses the same values.
         self._new_tokens = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
@@ -147,6 +152,9 @@ class _Reconciliation:
                 await self._report_blocked(blocker)
                 return
             if upgrade is None:
+                await self._restorer.advance(observed)
+                self._resource = self._restorer.resource
+                observed = msgspec.structs.replace(observed, broker=self._resource)
                 upgrade = await self._choose_image(observed)
                 # Choosing the image may have written the Broker's status.
                 observed = msgspec.structs.replace(observed, broker=self._resource)
@@ -195,6 +203,8 @@ class _Reconciliation:
             storage = await self._fetch_storage()  # The response has the state of the backups.
         # Only a Broker on PostgreSQL has a Deployment, whose replicas each report their state.
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
+        info = self._info if version else None
+        database = self._restorer.identify(self._resource, info)
         outcome = Outcome(
             version=version,
             acted=acted,
@@ -203,7 +213,10 @@ class _Reconciliation:
             storage=storage,
             connection_error=self._connection_error,
             reports=reports,
-            restore_held_at_ms=self._restore_held_at_ms,
+            restore_held_at_ms=info.restore_held_at_ms if info else 0,
+            served_database=database,
+            restore=self._restorer.restore,
+            supports_auto=info is None or data_loss.FEATURE in info.features,
             up_to_date=upgrade.condition,
             awaited=wait_message,
         )
@@ -218,6 +231,15 @@ class _Reconciliation:
         turn succeeds when the restarted broker responds.
         """
         ctx = self._ctx
+        current = image_changes.current_image(observed)
+        obstacle = self._restorer.keeps_image(observed)
+        if obstacle and current not in ("", self._broker.image):
+            ctx.upgrades.set_blocked(self._namespace)
+            self._broker = self._with_image(current)
+            waiting = DesiredCondition(
+                Condition.UP_TO_DATE, Status.FALSE, Reason.AWAITING_TURN, obstacle
+            )
+            return Step(current, waiting, is_backing_up=False)
         new_broker_responds = False
         if ctx.upgrades.awaits_result(self._namespace) and observed.is_rolled_out:
             new_broker_responds = bool(await self._fetch_version())
@@ -225,12 +247,15 @@ class _Reconciliation:
             # so that the resources that are waiting for those features see them.
             ctx.remember(self._resource)
         step = ctx.upgrades.advance(observed, self._broker.spec, is_running=new_broker_responds)
-        self._broker = _effective(ctx, msgspec.structs.replace(self._broker.spec, image=step.image))
+        self._broker = self._with_image(step.image)
         # Poll, because no watch event reports the end of the pre-upgrade backup or of a turn.
         if step.is_backing_up or ctx.upgrades.is_in_turn(self._namespace):
             ctx.queue.add(self._resource.key, ctx.settings.poll_seconds)
         await self._save_upgrade(step)
         return step
+
+    def _with_image(self, image: str) -> EffectiveBroker:
+        return _effective(self._ctx, msgspec.structs.replace(self._broker.spec, image=image))
 
     async def _save_upgrade(self, step: Step) -> None:
         """Save the upgrade's progress in the status, and post its Events.
@@ -295,7 +320,7 @@ class _Reconciliation:
             # Skip the check during an upgrade, because the new image may accept syntax that the old
             # one rejects.
             return False
-        has_responded = spec.backup.restore_hold and await self._fetch_version()
+        has_responded = spec.backup.holds and await self._fetch_version()
         if has_responded and "restore_hold" not in self._ctx.registry.features[self._namespace]:
             self._stalled = Verdict(Reason.BROKER_TOO_OLD, pods.RESTORE_HOLD_UNSUPPORTED)
             return True
@@ -364,6 +389,9 @@ class _Reconciliation:
     def _plan(
         self, observed: plan.Observed, tokens: t.Tokens, *, expansion_rejected: bool
     ) -> list[plan.Action]:
+        restore = self._restorer.restore
+        if restore is not None and restore.stops_broker:
+            return plan.scale_down(observed)
         if migration.is_needed(observed, self._broker):
             return migration.decide(
                 observed, self._broker, tokens, expansion_rejected=expansion_rejected
@@ -392,6 +420,8 @@ class _Reconciliation:
                 )
             case plan.PatchClaim(patch):
                 await api.patch("PersistentVolumeClaim", self._namespace, n.CLAIM, patch)
+            case plan.ScaleDown():
+                await api.patch("StatefulSet", self._namespace, n.NAME, {"spec": {"replicas": 0}})
             case plan.Unlabel(label):
                 patch = {"metadata": {"labels": {label: None}}}
                 await api.patch(model.BROKER, self._namespace, model.BROKER_NAME, patch)
@@ -446,7 +476,14 @@ class _Reconciliation:
                 f"{difference}; an existing volume cannot be changed, so update the spec",
             )
             return
+        restore = self._restorer.restore
+        if restore is not None and restore.stops_broker:
+            return  # The pod's last failure concerns the database that is being replaced.
         reason, message = pods.termination_reason(observed.pod)
+        backup = self._broker.spec.backup
+        if backup is not None and backup.is_auto and "contains no backups" in message:
+            # Only a broker that does not know `auto` fails in this way, and it gives no reason code.
+            reason, message = Reason.BROKER_TOO_OLD, pods.AUTO_UNSUPPORTED
         if reason is not None and not pods.is_stuck(observed.pod, observed.stateful_set):
             self._stalled = Verdict(reason, message)
 
@@ -463,7 +500,8 @@ class _Reconciliation:
             await self._ctx.brokers.refresh_endpoint(self._namespace)
             return ""
         self._ctx.registry.features[self._namespace] = frozenset(info.features)
-        self._restore_held_at_ms, self._connection_error = info.restore_held_at_ms, ""
+        self._info = info
+        self._connection_error = ""
         return str(info.version)
 
     async def _fetch_storage(self) -> system_service_pb2.GetStorageInfoResponse | None:
@@ -583,6 +621,8 @@ def _describe(action: plan.Action) -> str:
             return f"apply {manifest['kind']} {manifest['metadata']['name']}"
         case plan.Delete(kind, name):
             return f"delete {kind} {name}"
+        case plan.ScaleDown():
+            return f"scale down StatefulSet {n.NAME}"
         case plan.PatchClaim(grows=grows):
             return f"{'grow' if grows else 'update'} claim"
     return "remove implicit label"

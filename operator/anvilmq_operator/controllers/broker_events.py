@@ -1,10 +1,11 @@
-"""Posts Events for changes to a Broker's volume, connections, leader, store and image."""
+"""Posts Events for changes to a Broker's volume, connections, leader, store, data and image."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
+from anvilmq.tooling.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.plan import drift, migration
@@ -18,6 +19,8 @@ async def post_changes(events: Events, broker: model.Resource, status: Mapping[s
     await _post_new_leader(events, broker, status)
     await _post_database_change(events, broker, status)
     await _post_migration_change(events, broker, status)
+    await _post_data_change(events, broker, status)
+    await post_restore(events, broker, status)
 
 
 async def _post_resize(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
@@ -76,6 +79,30 @@ async def _post_migration_change(
         has_reached_target = status["store"] == broker.status["migration"]["target"]
         reason = "MigrationCompleted" if has_reached_target else "MigrationCancelled"
         await events.post(broker, reason, f"the data is in the {status['store']} store")
+
+
+async def _post_data_change(
+    events: Events, broker: model.Resource, status: Mapping[str, Any]
+) -> None:
+    """Post an Event if the broker's data has just been lost, put at risk or restored."""
+    before = conditions.find(broker.status, Condition.DATA_INTACT)
+    after = conditions.find(status, Condition.DATA_INTACT)
+    if after["message"] and after["message"] != before.get("message"):
+        is_problem = after["status"] == Status.FALSE
+        await events.post(broker, after["reason"], after["message"], warning=is_problem)
+
+
+async def post_restore(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
+    """Post an Event if a requested restore has just started or ended."""
+    before, after = broker.status.get("restore", {}), status.get("restore")
+    if after is None or (after["id"], after["phase"]) == (before.get("id"), before.get("phase")):
+        return
+    phase = after["phase"]
+    if phase == Phase.VERIFYING:
+        await events.post(broker, "RestoreStarted", f"restoring {after['backup']}")
+    elif phase in (Phase.COMPLETED, Phase.REFUSED, Phase.FAILED):
+        is_problem = phase != Phase.COMPLETED
+        await events.post(broker, f"Restore{phase}", after["message"], warning=is_problem)
 
 
 async def post_upgrade(

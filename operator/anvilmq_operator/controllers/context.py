@@ -20,6 +20,7 @@ from anvilmq_operator.controllers.managed_pool import ManagedPools
 from anvilmq_operator.controllers.notices import Notices
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.controllers.run_line import RunLine
+from anvilmq_operator.controllers.slow_calls import SlowCalls
 from anvilmq_operator.controllers.upgrades import Upgrades
 from anvilmq_operator.controllers.workqueue import Backoff, Workqueue
 from anvilmq_operator.errors import KubeError
@@ -77,6 +78,7 @@ class Context:
         self.managed_pools = ManagedPools(settings, api, brokers, self.registry, clock, self.events)
         self.notices = Notices(settings, api, brokers, clock, telemetry)
         self.upgrades = Upgrades(settings, brokers, self.registry, clock, self._queue_now)
+        self.slow_calls = SlowCalls(brokers, self._queue_now)
         self.log = structlog.get_logger("anvilmq.operator")
         self.expansion_rejected: dict[str, ExpansionBackoff] = {}
         """The most recent rejected volume expansion in each namespace."""
@@ -301,7 +303,7 @@ class Context:
         elif (
             key.kind == model.BROKER
             and before == Reason.AVAILABLE
-            and after not in (Reason.AVAILABLE, Reason.MIGRATING)
+            and after not in (Reason.AVAILABLE, Reason.MIGRATING, Reason.RESTORING)
             and not resource.spec.get("suspend")
         ):
             # Only the Broker gets this Event, rather than each of the resources that depend on it.

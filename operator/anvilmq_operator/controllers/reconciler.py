@@ -10,7 +10,7 @@ from anvilmq import errors
 from anvilmq.pods.handlers import MANAGED_POOL, POOL_LABEL
 from anvilmq_operator import model
 from anvilmq_operator.controllers import broker as broker_controller
-from anvilmq_operator.controllers import context, default_broker, upgrade_backups
+from anvilmq_operator.controllers import context, default_broker, slow_calls, upgrade_backups
 from anvilmq_operator.controllers import definition as definition_controller
 from anvilmq_operator.controllers import run as run_controller
 from anvilmq_operator.controllers.context import Context, broker_key
@@ -179,6 +179,8 @@ class Reconciler:
                 await ctx.managed_pools.sync(key.namespace)
             case upgrade_backups.BACKUP:
                 await ctx.upgrades.backups.run(key)
+            case slow_calls.SLOW_CALL:
+                await ctx.slow_calls.run(key)
             case context.REMOVAL:
                 await self._remove(key)
 

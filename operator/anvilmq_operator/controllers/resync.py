@@ -414,9 +414,12 @@ class Resync:
         for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)
         telemetry.lost_nodes.clear()
+        telemetry.lost_data.clear()
         for namespace, broker in self._ctx.registry.brokers.items():
             if broker.lost_node:
                 telemetry.lost_nodes.labels(namespace, broker.lost_node).set(1)
+            if broker.data_problem:
+                telemetry.lost_data.labels(namespace, broker.data_problem).set(1)
         self._ctx.upgrades.measure(telemetry)
         telemetry.overdue.clear()
         for entry in self._ctx.registry.entries.values():

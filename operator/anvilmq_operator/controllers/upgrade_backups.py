@@ -101,7 +101,7 @@ class UpgradeBackups:
                 name = await self._create(key.namespace)
             backup.change = replace(backup.change, backup=name)
         except errors.AnvilError as error:
-            if not _is_final(error):
+            if not is_final(error):
                 return
             backup.change = backup.change.without_backup(f"it failed: {error}")
         finally:
@@ -135,8 +135,8 @@ class UpgradeBackups:
         return str(response.path)[:255]
 
 
-def _is_final(error: errors.AnvilError) -> bool:
-    """Return whether the error means that trying the backup again would not help."""
+def is_final(error: errors.AnvilError) -> bool:
+    """Return whether the error means that repeating a call about backups would not help."""
     if isinstance(error, errors.Unimplemented | errors.PermissionDenied):
         return True
     return isinstance(error, errors.CallError) and error.reason in _FAILURES

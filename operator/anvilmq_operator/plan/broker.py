@@ -146,7 +146,11 @@ class Unlabel(msgspec.Struct, frozen=True):
     label: str = model.IMPLICIT
 
 
-Action = Apply | Delete | PatchClaim | Unlabel
+class ScaleDown(msgspec.Struct, frozen=True):
+    """Stop the StatefulSet's pod, and change nothing else."""
+
+
+Action = Apply | Delete | PatchClaim | Unlabel | ScaleDown
 
 
 class Blocked(msgspec.Struct, frozen=True):
@@ -245,6 +249,12 @@ def on_volume(
     if pods.is_stuck(observed.pod, observed.stateful_set) and observed.pod is not None:
         actions.append(Delete("Pod", n.POD, observed.pod["metadata"]["uid"]))
     return actions + apply_changed(extras, observed)
+
+
+def scale_down(observed: Observed) -> list[Action]:
+    """Return the actions that keep a Broker on a volume stopped. Edits of its spec wait."""
+    live = observed.stateful_set
+    return [ScaleDown()] if live is not None and live["spec"].get("replicas") else []
 
 
 def on_postgres(

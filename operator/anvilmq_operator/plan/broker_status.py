@@ -10,8 +10,18 @@ import msgspec
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.model import EffectiveBroker
-from anvilmq_operator.plan import blockers, database, drift, migration, pods, rollout, view
+from anvilmq_operator.plan import (
+    blockers,
+    data_loss,
+    database,
+    drift,
+    migration,
+    pods,
+    rollout,
+    view,
+)
 from anvilmq_operator.plan import broker as plan
+from anvilmq_operator.plan.restore import Restore
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import names as n
@@ -48,6 +58,9 @@ class Outcome(msgspec.Struct, frozen=True):
         restore_held_at_ms: When a restore put the broker on hold, or 0.
         up_to_date: The UpToDate condition.
         awaited: What an edit or a change of the image is waiting for, if anything.
+        served_database: The database that the broker last served, if that is known.
+        restore: The latest requested restore, if there has been one.
+        supports_auto: False if the broker is known to treat `restoreFrom: auto` as `latest`.
     """
 
     version: str = ""
@@ -60,6 +73,14 @@ class Outcome(msgspec.Struct, frozen=True):
     restore_held_at_ms: int = 0
     up_to_date: DesiredCondition | None = None
     awaited: str = ""
+    served_database: data_loss.Database | None = None
+    restore: Restore | None = None
+    supports_auto: bool = True
+
+    @property
+    def stopping_restore(self) -> Restore | None:
+        """The restore for which the broker is stopped, if there is one."""
+        return self.restore if self.restore and self.restore.stops_broker else None
 
 
 def status(
@@ -73,7 +94,10 @@ def status(
     if node := _node_holding_volume(observed, now_ms):
         result["lostNode"] = node
     _update_restore_hold(result, outcome)
-    _update_backup(result, broker, outcome)
+    _update_backup(result, broker, outcome, now_ms)
+    for name, record in (("database", outcome.served_database), ("restore", outcome.restore)):
+        if record is not None:
+            result[name] = msgspec.to_builtins(record)
     return result | _status_fields(observed, broker, outcome)
 
 
@@ -86,6 +110,7 @@ def _with_updated_conditions(
     suspension_reason = Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE
     desired.append(conditions.suspended(suspension_reason))
     desired.append(_reachable(outcome))
+    desired.append(data_loss.condition(outcome.served_database, observed))
     if outcome.up_to_date is not None:
         desired.append(outcome.up_to_date)
     # Only a broker on PostgreSQL has the DatabaseAvailable condition.
@@ -112,26 +137,36 @@ def _update_restore_hold(status: dict[str, Any], outcome: Outcome) -> None:
         status.pop("restoreHoldTime", None)
 
 
-def _update_backup(status: dict[str, Any], broker: EffectiveBroker, outcome: Outcome) -> None:
+def _update_backup(
+    status: dict[str, Any], broker: EffectiveBroker, outcome: Outcome, now_ms: int
+) -> None:
     """Set `status.backup` to the last known state of backups, or remove it if they are disabled."""
     backup = status.pop("backup", None)
     if outcome.storage is not None:  # This reconciliation has fetched a newer state.
         backup = _backup(outcome.storage)
     if backup and broker.spec.backup is not None:
         status["backup"] = backup
+    if "error" in status.get("backup", ()):
+        status.setdefault("backupFailureTime", conditions.rfc3339(now_ms))
+    else:
+        status.pop("backupFailureTime", None)
 
 
 def stalled(broker: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
     """Build the status of a Broker that cannot be reconciled until the user fixes a problem."""
     desired = conditions.stalled(Condition.READY, verdict.reason, verdict.message)
-    return view.with_conditions(broker, (*desired, view.still_suspended(broker)), now_ms)
+    return view.with_conditions(broker, (*desired, *_unchanged(broker)), now_ms)
 
 
 def provisioning(broker: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
     """Build the status of a Broker that is waiting for objects to be created or deleted."""
     ready = DesiredCondition(Condition.READY, Status.FALSE, Reason.PROVISIONING, message)
     waiting = conditions.waiting(ready, Reason.PROGRESSING)
-    return view.with_conditions(broker, (*waiting, view.still_suspended(broker)), now_ms)
+    return view.with_conditions(broker, (*waiting, *_unchanged(broker)), now_ms)
+
+
+def _unchanged(broker: model.Resource) -> tuple[DesiredCondition, ...]:
+    return view.still_suspended(broker), data_loss.unchanged_condition(broker)
 
 
 def with_reason(status: dict[str, Any]) -> dict[str, Any]:
@@ -141,6 +176,7 @@ def with_reason(status: dict[str, Any]) -> dict[str, Any]:
         (Condition.REACHABLE, Status.FALSE),
         (Condition.DATABASE_AVAILABLE, Status.FALSE),
         (Condition.READY, Status.FALSE),
+        (Condition.DATA_INTACT, Status.FALSE),
     )
     reasons: list[str] = []  # The most important comes first.
     for name, unhealthy_status in by_priority:
@@ -188,6 +224,8 @@ def _ready(
             Reason.SUSPENDED,
             "spec.suspend is true; the data is kept",
         )
+    if restore := outcome.stopping_restore:
+        return DesiredCondition(Condition.READY, Status.FALSE, Reason.RESTORING, restore.message)
     known = outcome.version or observed.broker.status.get("version")
     if observed.serves and known:
         return DesiredCondition(
@@ -198,6 +236,7 @@ def _ready(
             if outcome.restore_held_at_ms
             else outcome.connection_error
             or _shrink_warning(observed, broker)
+            or _auto_warning(broker, outcome)
             or _placement_warning(observed),
         )
     if node := _node_holding_volume(observed, now_ms):
@@ -293,6 +332,11 @@ def _unready_message(observed: plan.Observed, broker: EffectiveBroker, outcome: 
     return f"the pod does not exist and volume claim {n.CLAIM} is {phase}; see kubectl describe statefulset {n.NAME}"
 
 
+def _auto_warning(broker: EffectiveBroker, outcome: Outcome) -> str:
+    is_auto = broker.spec.backup is not None and broker.spec.backup.is_auto
+    return pods.AUTO_UNSUPPORTED if is_auto and not outcome.supports_auto else ""
+
+
 def _shrink_warning(observed: plan.Observed, broker: EffectiveBroker) -> str:
     if observed.claim is None or broker.spec.storage.size is None:
         return ""
@@ -336,6 +380,8 @@ def _reconciling(
     """
     if state := migration.progress(observed, broker):
         return conditions.reconciling(active=True, reason=Reason.MIGRATING, message=state.message)
+    if restore := outcome.stopping_restore:
+        return conditions.reconciling(active=True, reason=Reason.RESTORING, message=restore.message)
     if ready.status is Status.FALSE and not broker.spec.suspend:
         return _until_deadline(observed, Condition.READY, Reason.PROGRESSING, ready.message, now_ms)
     if outcome.connection_error:
@@ -383,12 +429,12 @@ def _until_deadline(
         Reason.DEADLINE_EXCEEDED,
         observed.broker.generation,
     )
-    # The deadline starts again after a suspension, a migration, or an edit that may fix an overdue
-    # Broker.
+    # The deadline starts again after a suspension, a migration, a restore, or an edit that may fix
+    # an overdue Broker.
     starts = (
         _since(status, awaited, Status.FALSE, now_ms),
         0 if is_overdue else _since(status, Condition.RECONCILING, Status.TRUE, now_ms),
-        now_ms if before.get("reason") == Reason.MIGRATING else 0,
+        now_ms if before.get("reason") in (Reason.MIGRATING, Reason.RESTORING) else 0,
         _created_ms(observed),
     )
     if now_ms - max(starts) > DEADLINE_MS:

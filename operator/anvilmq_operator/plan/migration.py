@@ -112,7 +112,7 @@ def progress(observed: Observed, broker: EffectiveBroker) -> Progress | None:
         phase = Phase.COPYING if record.get("phase") == "copy" else Phase.VERIFYING
         rows = f"{record['done']}/{record.get('total')}"
         return Progress(phase, f"{_DESCRIPTIONS[phase]}: {rows} rows", rows)
-    if code := (last_exit := _last_exit(pod)).get("exitCode"):
+    if code := (last_exit := pods.last_exit(pod, CONTAINER)).get("exitCode"):
         report = pods.last_record(last_exit.get("message", ""), "reason")
         unexplained = (
             f"the migration exited with code {code}; see kubectl describe pod {n.MIGRATION}"
@@ -179,7 +179,7 @@ def _next_step(observed: Observed, broker: EffectiveBroker) -> list[Action]:
         return [plan.Apply(desired)] if desired else stop
     if _current_pod(observed, broker) is None:
         return [] if pods.is_deleting(live) else [plan.Delete.of(live)]
-    if _last_exit(live).get("exitCode") != 0:
+    if pods.last_exit(live, CONTAINER).get("exitCode") != 0:
         return []
     return (
         stop if _step(observed, broker) is Phase.CHECKING else [_record(broker.spec.storage.store)]
@@ -203,15 +203,6 @@ def _current_pod(observed: Observed, broker: EffectiveBroker) -> Manifest | None
     if live is None or desired is None or pods.is_deleting(live) or pods.phase(live) == "Failed":
         return None
     return live if _annotation(live, REVISION) == _annotation(desired, REVISION) else None
-
-
-def _last_exit(pod: Manifest) -> Manifest:
-    # Look at the container, because an injected sidecar can keep the pod running.
-    for container in (pod.get("status") or {}).get("containerStatuses") or ():
-        if container["name"] == CONTAINER:
-            states = (container.get(name, {}).get("terminated") for name in ("state", "lastState"))
-            return next(filter(None, states), {})
-    return {}
 
 
 def _prepare_claim(

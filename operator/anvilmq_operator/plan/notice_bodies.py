@@ -24,6 +24,12 @@ MAX_LISTED: Final = 20
 MAX_TEXT: Final = 2_000
 """Discord's limit, which is the lowest of the common receivers."""
 _MAX_STEP: Final = 200
+_BROKER_PREDICATES: Final = {
+    Topic.UPGRADE: "has failed its upgrade",
+    Topic.DATA: "may have lost its data",
+    Topic.HOLD: "has been restored, and starts no jobs until it is resumed",
+    Topic.BACKUP: "cannot make backups",
+}
 
 
 class Format(StrEnum):
@@ -202,8 +208,10 @@ def _line(notice: Notice, change: Change, format: Format) -> str:
 def _predicate(change: Change) -> str:
     """Return the words that follow the resource's name in the sentence about its problem."""
     kind = change.subject.key.kind
-    if change.topic is Topic.UPGRADE:
-        return "has failed its upgrade"
+    if change.reason == Reason.VOLUME_DELETING:
+        return "will lose its data when it next restarts"
+    if change.topic in _BROKER_PREDICATES:
+        return _BROKER_PREDICATES[change.topic]
     if change.topic is Topic.FAILED_RUNS:
         if kind == model.FLOW_RUN:
             return "has failed"

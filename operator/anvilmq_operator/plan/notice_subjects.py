@@ -75,6 +75,9 @@ class Reading(msgspec.Struct, frozen=True):
         is_temporary: Whether a FlowRun has a TTL, so that a notice should not point to it.
         test: The value of a Broker's annotation that asks for a test notice.
         failed_upgrade: The failure of a Broker's turn in an upgrade.
+        lost_data: Why a Broker's DataIntact condition is False.
+        restore_hold: The hold that keeps a restored Broker from starting jobs.
+        failing_backups: The first of a Broker's consecutive failed backups.
     """
 
     health: Health = Health.UNKNOWN
@@ -87,6 +90,9 @@ class Reading(msgspec.Struct, frozen=True):
     is_temporary: bool = False
     test: str = ""
     failed_upgrade: Failure | None = None
+    lost_data: Failure | None = None
+    restore_hold: Failure | None = None
+    failing_backups: Failure | None = None
 
 
 class Subject(msgspec.Struct, frozen=True):
@@ -160,7 +166,32 @@ def _read_broker(resource: model.Resource) -> Reading:
     # Each new value of this annotation asks for a test notice. It is truncated because the status
     # records it.
     test = resource.annotations.get(model.TEST_NOTICE, "")[:64]
-    return replace(reading, test=test, failed_upgrade=_failed_upgrade(resource.status))
+    status = resource.status
+    backup_error = status.get("backup", {}).get("error", "")
+    return replace(
+        reading,
+        test=test,
+        failed_upgrade=_failed_upgrade(status),
+        lost_data=_lost_data(status),
+        restore_hold=_since("RestoreHeld", status.get("restoreHoldTime")),
+        failing_backups=_since("BackupFailed", status.get("backupFailureTime"), backup_error),
+    )
+
+
+def _lost_data(status: Mapping[str, Any]) -> Failure | None:
+    condition = conditions.find(status, Condition.DATA_INTACT)
+    if condition.get("status") != Status.FALSE:
+        return None
+    reason = condition["reason"]
+    mark = f"{reason} {status.get('database', {}).get('id', '')}"
+    return Failure(reason, _changed_ms(condition), mark, message=condition["message"])
+
+
+def _since(reason: str, time: str | None, message: str = "") -> Failure | None:
+    """Return a Broker's problem whose start is in its status, or None if it has no such problem."""
+    if time is None:
+        return None
+    return Failure(reason, conditions.parse_ms(time) or 0, mark=time, message=message)
 
 
 def _failed_upgrade(status: Mapping[str, Any]) -> Failure | None:

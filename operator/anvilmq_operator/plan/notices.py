@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq_operator import conditions, model
-from anvilmq_operator.plan.notice_subjects import Failure, Health, Problem, Subject
+from anvilmq_operator.plan.notice_subjects import Failure, Health, Problem, Reading, Subject
 from anvilmq_operator.reasons import Reason
 
 MAX_AGE_MS: Final = 3_600_000
@@ -34,6 +34,9 @@ class Topic(Enum):
     HEALTH = auto()
     FAILED_RUNS = auto()
     UPGRADE = auto()
+    DATA = auto()
+    HOLD = auto()
+    BACKUP = auto()
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -47,6 +50,9 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         count: The broker's count of such failures at that time, if it is known.
         test: The annotation for which a Broker's test notice was sent.
         upgrade: The mark of a Broker's latest failed upgrade that was reported.
+        data: The mark of its latest loss of data that was reported.
+        hold: The mark of its latest hold after a restore that was reported.
+        backup: The mark of its latest series of failed backups that was reported.
         error: Why the notices of a Broker's namespace cannot be sent.
     """
 
@@ -57,6 +63,9 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     count: int | None = None
     test: str = ""
     upgrade: str = ""
+    data: str = ""
+    hold: str = ""
+    backup: str = ""
     error: str = ""
 
 
@@ -100,6 +109,9 @@ class Change(msgspec.Struct, frozen=True):
     @property
     def is_problem(self) -> bool:
         return self.reason not in (RECOVERED, TEST)
+
+
+_Rule = Callable[[Subject, Record, Situation], Change | None]
 
 
 def change_of(
@@ -167,19 +179,17 @@ def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Chan
     )
 
 
-def _upgrade(subject: Subject, record: Record, _situation: Situation) -> Change | None:
-    """Return the change for a Broker's failed upgrade, unless that failure has been reported."""
-    failure = subject.reading.failed_upgrade
-    if failure is None or failure.mark == record.upgrade:
-        return None
-    return Change(
-        subject,
-        Topic.UPGRADE,
-        failure.reason,
-        failure.at_ms,
-        {"upgrade": failure.mark},
-        failure.message,
-    )
+def _once(topic: Topic, field: str, select: Callable[[Reading], Failure | None]) -> _Rule:
+    """Return a rule that reports each failure once. `field` names its mark in the Record."""
+
+    def rule(subject: Subject, record: Record, _situation: Situation) -> Change | None:
+        failure = select(subject.reading)
+        if failure is None or failure.mark == getattr(record, field):
+            return None
+        updates = {field: failure.mark}
+        return Change(subject, topic, failure.reason, failure.at_ms, updates, failure.message)
+
+    return rule
 
 
 def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool:
@@ -280,9 +290,12 @@ def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bo
     return situation.has_settled(max(subject.reading.since_ms, failed_ms))
 
 
-_RULES: Final[Mapping[Topic, Callable[[Subject, Record, Situation], Change | None]]] = {
+_RULES: Final[Mapping[Topic, _Rule]] = {
     Topic.TEST: _test,
     Topic.HEALTH: _health,
     Topic.FAILED_RUNS: _failed_runs,
-    Topic.UPGRADE: _upgrade,
+    Topic.UPGRADE: _once(Topic.UPGRADE, "upgrade", lambda reading: reading.failed_upgrade),
+    Topic.DATA: _once(Topic.DATA, "data", lambda reading: reading.lost_data),
+    Topic.HOLD: _once(Topic.HOLD, "hold", lambda reading: reading.restore_hold),
+    Topic.BACKUP: _once(Topic.BACKUP, "backup", lambda reading: reading.failing_backups),
 }

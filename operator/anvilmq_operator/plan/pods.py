@@ -30,6 +30,10 @@ PERMANENT_FAILURES: Final[Mapping[str, Reason]] = {
 RESTORE_HOLD_UNSUPPORTED: Final = (
     "spec.backup.restoreHold needs a newer broker; set a newer spec.image, or remove the field"
 )
+AUTO_UNSUPPORTED: Final = (
+    "restoreFrom: auto needs a broker of version 0.8 or later; this one treats it as latest, so it "
+    "cannot start on an empty volume while there is no backup"
+)
 _KILL_MARGIN_MS: Final = 60_000
 
 Live = pod_status.Live
@@ -166,6 +170,15 @@ def termination_reason(pod: Live | None) -> tuple[Reason | None, str]:
                     message if mapped == reason else f"{reason}: {message}"
                 )
     return None, ""
+
+
+def last_exit(pod: Live, container_name: str) -> dict[str, Any]:
+    """Return a container's latest termination. An injected sidecar can keep its pod running."""
+    for container in (pod.get("status") or {}).get("containerStatuses") or ():
+        if container["name"] == container_name:
+            states = (container.get(name, {}).get("terminated") for name in ("state", "lastState"))
+            return next(filter(None, states), {})
+    return {}
 
 
 def with_spec_fields(message: str) -> str:

@@ -35,6 +35,8 @@ class BrokerView(msgspec.Struct, frozen=True):
     """The unresponsive node that holds the broker's volume, if any."""
     awaits_upgrade: bool = False
     """Whether the operator is going to give it a newer image."""
+    data_problem: str = ""
+    """The reason of the DataIntact condition, if that is False."""
 
     def lacks(self, feature: str) -> bool:
         """Return whether the broker is known not to support the feature."""
@@ -84,7 +86,11 @@ def broker_view(broker: model.Resource, features: frozenset[str] | None) -> Brok
         state = BrokerState.NOT_READY
     is_lost = conditions.reason_of(broker.status, Condition.READY) == Reason.NODE_NOT_READY
     lost_node = broker.status.get("lostNode", "") if is_lost else ""
-    return BrokerView(state, broker.uid, version, features, lost_node=lost_node)
+    data = conditions.find(broker.status, Condition.DATA_INTACT)
+    data_problem = data["reason"] if data.get("status") == Status.FALSE else ""
+    return BrokerView(
+        state, broker.uid, version, features, lost_node=lost_node, data_problem=data_problem
+    )
 
 
 def lost_node_remedy(node: str) -> str:

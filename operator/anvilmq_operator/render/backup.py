@@ -34,12 +34,14 @@ def settings(backup: Backup | None) -> dict[str, str]:
             # A source without a URL is a claim, which is mounted at this path.
             source = backup.restore_source.url.rstrip("/") or _SOURCE_PATH
         # Given only a directory, the broker restores the newest backup in it.
-        file_name = "" if backup.restore_from == "latest" else backup.restore_from
+        file_name = "" if backup.restore_from in ("latest", "auto") else backup.restore_from
         values["ANVILMQ_RESTORE_FROM"] = f"{source}/{file_name}"
         # A hold keeps the restored jobs from running until a user resumes the broker. Set it even
         # for a broker that is too old to support it. Such a broker rejects the setting, which is
         # safer than running the jobs at once.
-        values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.restore_hold else ""
+        values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.holds else ""
+        # An older broker ignores this, and treats "auto" as "latest".
+        values["OPTIONAL_ANVILMQ_RESTORE_ALLOW_EMPTY"] = "1" if backup.is_auto else ""
     if backup.s3:
         values |= {"AWS_ENDPOINT_URL": backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}
         # Never fall back to the node's credentials.

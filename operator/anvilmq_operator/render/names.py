@@ -18,6 +18,7 @@ TLS: Final = "anvilmq-tls"
 LINK: Final = "anvilmq-link"
 DASHBOARD: Final = "anvilmq-dashboard"
 MIGRATION: Final = "anvilmq-migrate"
+RESTORE: Final = "anvilmq-restore"
 POD: Final = "anvilmq-0"
 CLAIM: Final = "data-anvilmq-0"
 GRPC_PORT: Final = 50051

@@ -1,5 +1,8 @@
 """A volume for backups, and the guide that restores them."""
 
+from pathlib import PurePosixPath
+
+from tests.e2e.kubernetes import plugin
 from tools.cluster import settings
 from tools.cluster.commands import run
 
@@ -17,3 +20,17 @@ def follow(kubectl, script):
     """Run commands from the guide in the test's namespace, and return their output."""
     command = f"kubectl --context=kind-{settings.CLUSTER_NAME} --namespace={kubectl.namespace} "
     return run("bash", "-ec", script.replace("kubectl ", command), timeout=300)
+
+
+def back_up(kubectl):
+    """Make a backup, and return its file name."""
+    return PurePosixPath(plugin.anvilmq(kubectl, "admin backup -q")).name
+
+
+def restore(kubectl, name, flags=""):
+    """Run `kubectl anvilmq restore`, and return its output."""
+    return plugin.run(kubectl, f"restore {name} --yes --timeout 8m {flags}")
+
+
+def job_ids(kubectl, queue="reports"):
+    return set(plugin.anvilmq(kubectl, f"job list --queue {queue} --all --output name").split())

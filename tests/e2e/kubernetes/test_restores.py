@@ -1,4 +1,4 @@
-"""The guide's procedures for a restore with a hold and for a damaged database."""
+"""A restore with a hold by replacing the volume, a lost volume, and the guide's procedure for a damaged database."""
 
 import json
 from pathlib import PurePosixPath
@@ -8,8 +8,8 @@ import pytest
 from anvilmq_proto.v1.types_pb2 import WAIT_REASON_RESTORE_HOLD
 from tests.e2e.docs import snippets
 from tests.e2e.kubernetes import load, plugin, pools, resources
-from tests.e2e.kubernetes.backups import BACKUP_CLAIM, GUIDE, LOCATION, follow
-from tests.e2e.kubernetes.resources import BROKER, POD
+from tests.e2e.kubernetes.backups import BACKUP_CLAIM, GUIDE, LOCATION, back_up, follow, job_ids, restore
+from tests.e2e.kubernetes.resources import BROKER, CLAIM, POD
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
 
@@ -28,11 +28,14 @@ path.write_bytes(data)
 """
 
 
-def return_to_backup(kubectl, path):
-    """Follow the guide with a hold, and wait until the new pod has restored the backup."""
-    kubectl.patch(BROKER, {"spec": {"suspend": True, "backup": {"restoreFrom": "latest", "restoreHold": True}}})
-    (block,) = snippets.read(GUIDE, "### Return to a backup on Kubernetes", "### Undo an upgrade")
-    follow(kubectl, block.text.replace("NAME.db", PurePosixPath(path).name))
+def replace_volume(kubectl, **backup):
+    """Follow the procedure of the releases before `kubectl anvilmq restore`, which must keep working."""
+    kubectl.patch(BROKER, {"spec": {"suspend": True, "backup": backup}})
+    kubectl("delete", CLAIM)
+    kubectl.patch(BROKER, {"spec": {"suspend": False}})
+
+
+def wait_for_hold(kubectl):
     kubectl.wait("--for=jsonpath={.status.reason}=RestoreHeld", BROKER)
     assert kubectl.condition(BROKER)["status"] == "True"
     assert kubectl.get(BROKER)["status"]["restoreHoldTime"]
@@ -44,8 +47,19 @@ def resume(kubectl):
     assert "restoreHoldTime" not in kubectl.get(BROKER)["status"]
 
 
-def job_ids(kubectl, queue):
-    return set(plugin.anvilmq(kubectl, f"job list --queue {queue} --all --output name").split())
+def test_lost_volume_is_reported_until_it_is_acknowledged(kubectl):
+    kubectl.apply(BACKUP_CLAIM, resources.broker(backup=LOCATION))
+    kubectl.wait("--for=condition=DataIntact", BROKER)
+
+    replace_volume(kubectl)
+
+    kubectl.wait("--for=jsonpath={.status.reason}=DatabaseReplaced", BROKER)
+    assert "replaced without a restore" in kubectl("events", "--types=Warning")
+    with plugin.start(kubectl, "status") as process:
+        report, _ = process.communicate()
+    assert process.returncode == 1
+    follow(kubectl, report.split("`")[1])
+    kubectl.wait("--for=condition=DataIntact", BROKER)
 
 
 def test_nothing_starts_until_the_broker_is_resumed(kubectl):
@@ -55,7 +69,8 @@ def test_nothing_starts_until_the_broker_is_resumed(kubectl):
         job_id = app.ref("reports", "announce").add_sync({"text": "restored"}).id
     wait_until(lambda: job_ids(kubectl, "ticks"), "the scheduler fires")
 
-    return_to_backup(kubectl, plugin.anvilmq(kubectl, "admin backup -q"))
+    replace_volume(kubectl, restoreFrom=back_up(kubectl), restoreHold=True)
+    wait_for_hold(kubectl)
 
     ticks = job_ids(kubectl, "ticks")
     # The hold also outlasts a restart of the pod.
@@ -77,17 +92,22 @@ def test_salvage_keeps_the_readable_jobs_of_a_damaged_volume(kubectl, tmp_path):
     with pools.connected(kubectl) as app:
         added = [app.ref("rows", "load").add_sync(f"row-{number}-".ljust(1_500, "x")).id for number in range(50)]
 
-    manifest, start_pod, salvage = snippets.read(GUIDE, "### Salvage on Kubernetes", "### Limits of salvage")
+    manifest, salvage = snippets.read(GUIDE, "### Salvage on Kubernetes", "### Limits of salvage")
     container = kubectl.get("statefulset/anvilmq")["spec"]["template"]["spec"]["containers"][0]
     pod = manifest.text.replace("BROKER_IMAGE", container["image"])
     (tmp_path / manifest.title).write_text(pod.replace("BROKER_PULL_POLICY", container["imagePullPolicy"]))
-    follow(kubectl, f"cd {tmp_path}\n{start_pod.text}")
+    kubectl.patch(BROKER, {"spec": {"suspend": True}})
+    kubectl.wait("--for=delete", POD)
+    kubectl("apply", f"--filename={tmp_path / manifest.title}")
+    kubectl.wait("--for=condition=Ready", "pod/salvage")
     kubectl("exec", "pod/salvage", "--", "python", "-c", DAMAGE)
     assert kubectl.exec("pod/salvage", "anvilmq", "admin", "verify", "/data").returncode == 1
     follow(kubectl, f"cd {tmp_path}\n{salvage.text}")
     report = json.loads((tmp_path / "salvage.json").read_text())
 
-    return_to_backup(kubectl, report["source"])
+    restore(kubectl, PurePosixPath(report["source"]).name, "--hold")
+    kubectl.patch(BROKER, {"spec": {"suspend": None}})
+    wait_for_hold(kubectl)
 
     lost, saved = {job["jobId"] for job in report["lostJobs"]}, job_ids(kubectl, "rows")
     assert added[25] in lost

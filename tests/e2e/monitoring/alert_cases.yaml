@@ -236,6 +236,21 @@ tests:
           `kubectl taint node n1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`.
   - {eval_time: 8m, alertname: AnvilMQBrokerNodeLost, exp_alerts: []}
 
+- name: a replaced database fires until it is acknowledged
+  interval: 1m
+  input_series:
+  - series: 'anvilmq_operator_broker_data_lost{namespace="system", broker_namespace="shop", reason="DatabaseReplaced"}'
+    values: 1+0x5 stale
+  alert_rule_test:
+  - eval_time: 2m
+    alertname: AnvilMQBrokerDataLost
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: shop, reason: DatabaseReplaced}
+      exp_annotations:
+        summary: The broker in shop may have lost its data, or is about to lose it.
+        description: Run `kubectl anvilmq -n shop status` to see the cause and the remedy.
+  - {eval_time: 8m, alertname: AnvilMQBrokerDataLost, exp_alerts: []}
+
 - name: only a failed upgrade fires
   interval: 1m
   input_series:

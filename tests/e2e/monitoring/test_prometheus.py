@@ -47,6 +47,7 @@ OVERDUE_TEST_ONLY = {"anvilmq_jobs_blocked", "anvilmq_operator_scheduler_overdue
 OPERATOR_ONLY = {
     'up{job="anvilmq-operator"}',
     "anvilmq_operator_broker_node_lost",
+    "anvilmq_operator_broker_data_lost",
     'anvilmq_operator_broker_upgrade{state="failed"}',
 }
 SCHEDULER = """

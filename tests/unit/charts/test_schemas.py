@@ -93,7 +93,8 @@ def test_chart_broker_defaults_match_the_broker_schema() -> None:
     spec = SCHEMAS["broker_v1alpha1"]["properties"]["spec"]["properties"]
     defaults = VALUES["properties"]["brokerDefaults"]["properties"]
     assert set(defaults) == {field.encode_name for field in msgspec.structs.fields(BrokerDefaults)}
-    assert set(defaults["backup"]["properties"]) == {"s3", "schedule", "keep"}
+    assert set(defaults["backup"]["properties"]) == {"s3", "schedule", "keep", "restoreFrom", "restoreHold"}
+    assert defaults["backup"]["properties"]["restoreFrom"]["enum"] == ["auto"]
     assert set(defaults["storage"]["properties"]) == {"size", "storageClassName", "accessMode"}
     for name in defaults.keys() - {"storage", "backup"}:
         assert defaults[name] == spec[name]

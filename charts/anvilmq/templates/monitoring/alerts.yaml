@@ -41,6 +41,16 @@ spec:
         description: >-
           Confirm that the node's machine is powered off, or data can be corrupted. Then run
           `kubectl taint node {{ $node }} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`.
+    - alert: AnvilMQBrokerDataLost
+      expr: |
+        max by (namespace, reason) (
+          label_replace(anvilmq_operator_broker_data_lost, "namespace", "$1", "broker_namespace", "(.+)")
+        )
+      for: 1m
+      labels: {severity: critical}
+      annotations:
+        summary: The broker in {{ $namespace }} may have lost its data, or is about to lose it.
+        description: Run `kubectl anvilmq -n {{ $namespace }} status` to see the cause and the remedy.
     - alert: AnvilMQBrokerUpgradeFailed
       expr: |
         max by (namespace) (

@@ -40,7 +40,7 @@ def pool(name: str = "example", **spec: object) -> Object:
 
 INVALID: dict[str, tuple[Object, str]] = {
     "a Broker not named default": (broker("main"), "set metadata.name to default"),
-    "backups without a location": (broker(backup={"schedule": "@daily"}), "exactly one of s3 and claimName"),
+    "backups with two locations": (broker(backup=CLAIM | {"s3": S3}), "exactly one of s3 and claimName"),
     "an unrelated Secret as the S3 CA": (broker(backup={"s3": S3 | {"caSecretRef": {"name": "tls"}}}), "caSecretRef"),
     "a source without restoreFrom": (broker(backup={"s3": S3, "restoreSource": S3}), "without restoreFrom"),
     "a hold without restoreFrom": (broker(backup=CLAIM | {"restoreHold": True}), "without restoreFrom"),

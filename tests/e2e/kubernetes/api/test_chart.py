@@ -48,6 +48,7 @@ RULES: Final = {
     ("", "persistentvolumeclaims/data-anvilmq-0"): "create delete",
     ("", "pods"): "delete get list",
     ("", "pods/anvilmq-migrate"): "create patch",
+    ("", "pods/anvilmq-restore"): "create patch",
     ("", "pods/log/anvilmq-migrate"): "get",
     ("", "namespaces"): "get",
     ("", "events"): "create list patch",

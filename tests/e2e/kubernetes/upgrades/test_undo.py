@@ -5,8 +5,8 @@ import json
 import pytest
 
 from tests.e2e.docs import snippets
-from tests.e2e.kubernetes import plugin, pools, release, resources
-from tests.e2e.kubernetes.backups import BACKUP_CLAIM, GUIDE, LOCATION, follow
+from tests.e2e.kubernetes import pools, release, resources
+from tests.e2e.kubernetes.backups import BACKUP_CLAIM, GUIDE, LOCATION, follow, job_ids, restore
 from tests.e2e.kubernetes.conftest import temporary_namespace
 from tests.e2e.kubernetes.resources import BROKER, POD
 from tests.e2e.kubernetes.upgrades import procedure
@@ -23,10 +23,6 @@ def neighbour(cluster, pytestconfig):
 def add_job(kubectl):
     with pools.connected(kubectl) as app:
         app.ref("reports", "announce").add_sync(None)
-
-
-def job_ids(kubectl):
-    return plugin.anvilmq(kubectl, "job list --queue reports --all --output name").split()
 
 
 def restart_times(kubectl):
@@ -57,8 +53,14 @@ def test_brokers_restart_in_turn_and_the_automatic_backup_undoes_the_upgrade(rel
     lookup, undo = snippets.read(GUIDE, "### Undo an upgrade", "### Restore from another location")
     (change,) = json.loads(follow(kubectl, lookup.text))
     assert change["backup"].endswith("-before-upgrade.db")
-    follow(kubectl, undo.text.replace("EARLIER_IMAGE", change["previousImage"]).replace("NAME.db", change["backup"]))
+    assert undo.text.strip() == "kubectl anvilmq restore NAME.db"
+    # The earlier broker must also start with the setting that the guide recommends.
+    kubectl.patch(BROKER, {"spec": {"image": change["previousImage"], "backup": {"restoreFrom": "auto"}}})
+    kubectl.wait_for_reason(BROKER, "DowngradeRefused")
+    restore(kubectl, change["backup"])
 
     kubectl.wait(f"--for=jsonpath={{.status.version}}={release.TAG}", BROKER)
     kubectl.wait("--for=condition=Ready", BROKER)
-    assert job_ids(kubectl) == [earlier_job]
+    assert job_ids(kubectl) == {earlier_job}
+    assert kubectl.condition(BROKER, "DataIntact")["reason"] == "Restored"
+    assert "auto needs a broker of version 0.8" in kubectl.condition(BROKER)["message"]

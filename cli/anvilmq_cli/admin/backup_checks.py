@@ -1,0 +1,69 @@
+"""The checks of backups and restores that `anvilmq doctor` runs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq.tooling import time_text
+from anvilmq_cli.admin.findings import Finding
+from anvilmq_cli.output.messages import describe_error
+from anvilmq_proto.v1 import system_service_pb2 as system
+
+_LIST_TIMEOUT_S: Final = 30
+
+
+async def check_backups(
+    admin: Admin, info: system.GetServerInfoResponse, storage: system.GetStorageInfoResponse
+) -> AsyncIterator[Finding]:
+    """Yield findings about the database's origin, its backups and the databases that it replaced."""
+    if info.HasField("restore_origin"):
+        yield Finding("origin", "ok", _describe_origin(info.restore_origin, info.now_at_ms))
+    if storage.last_backup_error:
+        remedy = "Fix the cause, then run `anvilmq admin backup`."
+        yield Finding("backup", "failed", storage.last_backup_error, remedy)
+    elif storage.database_bytes and not storage.last_backup_path:
+        yield await _check_first_backup(admin, info, storage)
+    if storage.replaced_databases:
+        yield Finding(
+            "replaced",
+            "warning",
+            f"restores have kept earlier databases: {', '.join(storage.replaced_databases)}",
+            "Delete each one from the data directory when you no longer need it.",
+        )
+
+
+def _describe_origin(origin: system.RestoreOrigin, now_ms: int) -> str:
+    backup_age = time_text.age(origin.backup_at_ms, origin.restored_at_ms)
+    return (
+        f"restored {time_text.age(origin.restored_at_ms, now_ms)} ago from "
+        f"{origin.backup or 'a backup'}, which was {backup_age} old"
+    )
+
+
+async def _check_first_backup(
+    admin: Admin, info: system.GetServerInfoResponse, storage: system.GetStorageInfoResponse
+) -> Finding:
+    """Explain a database without a backup, which may have taken the place of a lost one."""
+    if "restore_checks" in info.features:
+        request = system.ListBackupsRequest()
+        try:
+            listing = await admin.list_backups(request, timeout_s=_LIST_TIMEOUT_S)
+        except errors.PermissionDenied:
+            pass  # Only an administrator can list the backups.
+        except errors.CallError as error:
+            return Finding("backup", "warning", describe_error(error), "Check the backup location.")
+        else:
+            if listing.unrestored_backup:
+                detail = (
+                    f"the broker started empty, but {listing.location} has "
+                    f"{listing.unrestored_backup} from another database"
+                )
+                return Finding("backup", "warning", detail, "Restore it if you need its jobs.")
+    if storage.next_backup_at_ms:
+        due = time_text.iso(storage.next_backup_at_ms)
+        return Finding("backup", "ok", f"the first backup is due at {due}")
+    remedy = "Schedule backups, or the jobs are lost with the volume."
+    return Finding("backup", "warning", "no backup has been made", remedy)

@@ -1,0 +1,91 @@
+"""Lists the backups that `kubectl anvilmq restore` can restore."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final
+
+from anvilmq_cli.context import Cli
+from anvilmq_cli.output import tables
+from anvilmq_cli.plugin.kubectl import ready_condition
+
+if TYPE_CHECKING:
+    from anvilmq_proto.v1.system_service_pb2 import Backup, ListBackupsResponse
+
+_TIME_IN_NAME: Final = re.compile(r"anvilmq-(\d{8}T\d{6}\.\d{3}Z)")
+
+
+def time_in_name(name: str) -> int:
+    """Return the Unix time in milliseconds in a backup's file name, or 0 if it has none."""
+    match = _TIME_IN_NAME.match(name)
+    try:
+        return round(datetime.fromisoformat(match[1]).timestamp() * 1_000) if match else 0
+    except ValueError:
+        return 0
+
+
+def is_serving(broker: dict[str, Any]) -> bool:
+    """Return whether a Broker resource reports that it is ready."""
+    return ready_condition(broker).get("status") == "True"
+
+
+async def print_backups(cli: Cli, broker: dict[str, Any]) -> None:
+    """Print the backups in the broker's location, and the databases that restores have replaced."""
+    from anvilmq.tooling import time_text
+
+    listing = await _ask_broker(cli) if is_serving(broker) else None
+    if listing is None:
+        cli.terminal.note(
+            "the broker is not running or is too old to list its backups, so these are only the "
+            "ones in the Broker's status; any other file in its backup location also works"
+        )
+        listing = _from_status(broker.get("status", {}))
+    if not cli.printer.format.is_table:
+        cli.printer.ids([backup.path for backup in listing.backups], listing)
+        return
+    now_ms = cli.now_ms()
+
+    def age(backup: Backup) -> str:
+        return time_text.age(backup.created_at_ms, now_ms) if backup.created_at_ms else ""
+
+    def if_known(backup: Backup, text: str) -> str:
+        return text if backup.size_bytes else ""
+
+    columns: list[tables.Column[Backup]] = [
+        tables.Column("NAME", lambda backup: backup.path),
+        tables.Column("AGE", age),
+        tables.Column("JOBS", lambda backup: if_known(backup, f"{backup.job_count:,}")),
+        tables.Column("MIB", lambda backup: if_known(backup, f"{backup.size_bytes / 2**20:,.1f}")),
+    ]
+    tables.print_table(cli.terminal, columns, listing.backups)
+
+
+async def _ask_broker(cli: Cli) -> ListBackupsResponse | None:
+    from anvilmq import errors
+    from anvilmq_proto.v1 import system_service_pb2 as pb
+
+    async with cli.admin() as admin:
+        try:
+            listing = await admin.list_backups(pb.ListBackupsRequest())
+        except errors.Unimplemented:
+            return None
+        storage = await admin.get_storage_info(pb.GetStorageInfoRequest(skip_counts=True))
+    listing.backups.extend(pb.Backup(path=name) for name in reversed(storage.replaced_databases))
+    return listing
+
+
+def _from_status(status: dict[str, Any]) -> ListBackupsResponse:
+    from anvilmq.tooling.restore_requests import REPLACED_PREFIX, Phase
+    from anvilmq_proto.v1 import system_service_pb2 as pb
+
+    names = {change.get("backup") for change in status.get("imageChanges", ())}
+    names.add(status.get("backup", {}).get("lastBackup"))
+    backups = [
+        pb.Backup(path=name, created_at_ms=time_in_name(name))
+        for name in sorted(filter(None, names), reverse=True)
+    ]
+    restore = status.get("restore", {})
+    if restore.get("phase") in (Phase.STARTING, Phase.BACKING_UP, Phase.COMPLETED):
+        backups.append(pb.Backup(path=REPLACED_PREFIX + restore["id"]))
+    return pb.ListBackupsResponse(backups=backups)

@@ -1,0 +1,216 @@
+"""Restores from a real S3 server, while Argo CD heals a Broker that has `restoreFrom: auto` in Git."""
+
+import hashlib
+import json
+import sqlite3
+from contextlib import closing, contextmanager
+
+import pytest
+import yaml
+
+from tests.e2e.kubernetes import load, plugin, pools, resources
+from tests.e2e.kubernetes.argocd.application import Application
+from tests.e2e.kubernetes.backups import back_up, job_ids, restore
+from tests.e2e.kubernetes.conftest import temporary_namespace
+from tests.e2e.kubernetes.resources import BROKER, CLAIM, POD
+from tests.e2e.kubernetes.waiting import wait_until
+from tests.support import seaweedfs
+from tests.support.broker_process import free_ports
+from tools.cluster import chart, examples, lifecycle
+from tools.cluster.commands import progress
+from tools.cluster.kubectl import Kubectl
+
+pytestmark = [pytest.mark.argocd, pytest.mark.deployed, pytest.mark.thorough, pytest.mark.timeout(1200)]
+
+RESTORE_POD = "pod/anvilmq-restore"
+
+
+class Site:
+    """A namespace that is synced from a repository with one commit, and its bucket."""
+
+    def __init__(self, argocd, kubectl, directory):
+        self.argocd = argocd
+        self.kubectl = kubectl
+        self.directory = directory
+        self.host = lifecycle.select_engine().host_address()
+        self.ports = free_ports(2)
+        self.app = Application(argocd, "shop-jobs", directory / "git", kubectl.namespace, rename="restores")
+        self.app.spec["syncPolicy"]["automated"]["selfHeal"] = True
+
+    def install(self, *others):
+        s3 = {
+            "url": f"s3://{seaweedfs.BUCKET}/shop",
+            "endpoint": f"http://{self.host}:{self.ports[0]}",
+            "region": "test",
+        }
+        keys = {"AWS_ACCESS_KEY_ID": seaweedfs.ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": seaweedfs.SECRET_KEY}
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "anvilmq-backup"}, "stringData": keys}
+        broker = resources.broker(suspend=False, backup={"s3": s3, "restoreFrom": "auto"})
+        (self.app.directory / "manifests.yaml").write_text(yaml.safe_dump_all([secret, broker, *others]))
+        self.app.commit()
+        self.kubectl.wait("--for=create", BROKER)
+
+    @contextmanager
+    def bucket(self):
+        with seaweedfs.serve(self.directory, *self.ports, self.host) as client:
+            yield client
+
+    def add_job(self):
+        with pools.connected(self.kubectl) as app:
+            return app.ref("reports", "announce").add_sync({"text": "done"}).id
+
+
+@pytest.fixture
+def site(argocd, pytestconfig, tmp_path):
+    with temporary_namespace(pytestconfig) as kubectl:
+        site = Site(argocd, kubectl, tmp_path)
+        yield site
+        site.app.delete()
+
+
+def add_job_and_back_up(site):
+    """Leave a job in the newest backup. Its queue is paused, so that the worker does not run it first."""
+    plugin.anvilmq(site.kubectl, "queue pause reports")
+    job_id = site.add_job()
+    back_up(site.kubectl)
+    return job_id
+
+
+def check_job_runs_only_after_resuming(kubectl, job_id):
+    kubectl.wait("--for=jsonpath={.status.reason}=RestoreHeld", BROKER, timeout=300)
+    assert kubectl.condition(BROKER, "DataIntact")["reason"] == "Restored"
+    kubectl.wait_for_rollout(examples.WORKER)
+    plugin.anvilmq(kubectl, "queue resume reports")
+    assert "admin resume" in plugin.anvilmq(kubectl, f"job why {job_id}")
+    plugin.anvilmq(kubectl, "admin resume")
+    with pools.connected(kubectl) as app:
+        assert app.handle(job_id).result_sync(timeout=pools.WAIT) == "done"
+
+
+def test_one_commit_serves_a_first_installation_a_deleted_claim_and_a_rebuilt_namespace(site):
+    kubectl = site.kubectl
+    site.install(*load.fast_worker())
+    wait_until(lambda: "check the bucket" in json.dumps(kubectl.get(BROKER)), "the bucket is reported", 240)
+    assert kubectl.condition(BROKER)["status"] == "False"
+
+    with site.bucket():
+        kubectl("delete", POD)  # This only shortens the kubelet's backoff.
+        kubectl.wait("--for=jsonpath={.status.reason}=Available", BROKER)
+        assert job_ids(kubectl) == set()
+
+        job_id = add_job_and_back_up(site)
+        kubectl("delete", CLAIM, "--wait=false")
+        kubectl.wait_for_reason(BROKER, "VolumeDeleting", "DataIntact")
+        kubectl("delete", POD)
+        check_job_runs_only_after_resuming(kubectl, job_id)
+
+        job_id = add_job_and_back_up(site)
+        site.app.delete()
+        kubectl("delete", f"namespace/{kubectl.namespace}", timeout=300)
+        site.argocd.apply(site.app.manifest)
+        wait_until(lambda: kubectl.exists(BROKER), "Argo CD has rebuilt the namespace", 120)
+        check_job_runs_only_after_resuming(kubectl, job_id)
+
+
+def restore_with_kills(kubectl, name):
+    """Kill the command, then the operator as soon as each phase is saved, and also the first restore pod."""
+    phases = []
+    watch = ("get", BROKER, "--watch", "--output=jsonpath={.status.restore.phase}{'\\n'}")
+    with kubectl.popen(*watch) as updates, plugin.start(kubectl, f"restore {name} --yes") as command:
+        for line in updates.stdout:
+            phase = line.strip()
+            if not phase or phase in phases:
+                continue
+            progress(f"The restore is in the phase {phase}")
+            phases.append(phase)
+            command.kill()
+            if phase in ("Completed", "Refused", "Failed"):
+                break
+            if phase == "Restoring":
+                kubectl.wait("--for=create", RESTORE_POD)
+                kubectl.wait("--for=jsonpath={.status.containerStatuses[0].containerID}", RESTORE_POD)
+                kubectl("delete", RESTORE_POD, "--force", "--grace-period=0", "--ignore-not-found")
+            selector = f"--selector={chart.OPERATOR_SELECTOR}"
+            Kubectl(chart.NAMESPACE)("delete", "pods", selector, "--force", "--grace-period=0")
+    chart.start_operator()
+    return phases
+
+
+def replaced_databases(kubectl):
+    return kubectl("exec", POD, "--", "ls", "/data/replaced").split()
+
+
+def test_named_backup_is_restored_once_despite_kills_and_can_be_undone(site):
+    kubectl = site.kubectl
+    with site.bucket():
+        site.install()
+        wanted = site.add_job()
+        name = back_up(kubectl)
+        mistake = site.add_job()
+        back_up(kubectl)
+
+        phases = restore_with_kills(kubectl, name)
+
+        assert phases == ["Verifying", "Stopping", "Restoring", "Starting", "BackingUp", "Completed"]
+        assert job_ids(kubectl) == {wanted}
+        (previous,) = replaced_databases(kubectl)
+        listed = plugin.anvilmq(kubectl, "restore --output name").split()
+        assert listed[0].endswith("-after-restore.db")
+        assert listed[-1] == f"replaced/{previous}"
+        kubectl.patch(BROKER, {"spec": {"backup": {"restoreHold": None, "restoreFrom": "latest"}}})
+        kubectl.wait("--for=jsonpath={.spec.backup.restoreFrom}=auto", BROKER)
+        site.app.wait_for("Synced", "Healthy")
+        assert replaced_databases(kubectl) == [previous]
+
+        restore(kubectl, f"replaced/{previous}")
+        assert job_ids(kubectl) == {wanted, mistake}
+        assert kubectl.condition(BROKER, "DataIntact")["status"] == "True"
+
+
+def store_variants(client, name, directory):
+    """Store unusable copies of a backup, and return the error that each one must cause."""
+
+    def read(key):
+        return client.get_object(Bucket=seaweedfs.BUCKET, Key=f"shop/{key}")["Body"].read()
+
+    def store(stem, data, **changes):
+        client.put_object(Bucket=seaweedfs.BUCKET, Key=f"shop/{stem}.db", Body=data)
+        client.put_object(Bucket=seaweedfs.BUCKET, Key=f"shop/{stem}.json", Body=json.dumps(manifest | changes))
+
+    database, manifest = read(name), json.loads(read(name.replace(".db", ".json")))
+    path = directory / "newer.db"
+    path.write_bytes(database)
+    with closing(sqlite3.connect(path)) as connection:
+        connection.execute("PRAGMA user_version = 9999")
+    store("newer", path.read_bytes(), sha256=hashlib.sha256(path.read_bytes()).hexdigest())
+    store("damaged", database[:-1] + b"x")
+    store("huge", database, sizeBytes=1 << 50)
+    return {
+        "missing.db": "does not exist",
+        "damaged.db": "does not match the checksum",
+        "newer.db": "has schema 9999",
+        "huge.db": "MiB is free",
+    }
+
+
+def test_unusable_backup_gets_one_error_and_changes_nothing(site):
+    kubectl = site.kubectl
+
+    def error_from(name):
+        lines = plugin.run(kubectl, f"restore {name} --yes --quiet", code=1).splitlines()
+        progress(f"{name}: {lines}")
+        (line,) = lines
+        assert line.startswith("error: nothing was changed: ")
+        return line
+
+    with site.bucket() as client:
+        site.install()
+        job_id = site.add_job()
+        name = back_up(kubectl)
+        pod_uid = kubectl.get(POD)["metadata"]["uid"]
+        assert name in plugin.anvilmq(kubectl, f"restore {name} --dry-run")
+        for variant, error in store_variants(client, name, site.directory).items():
+            assert error in error_from(variant)
+    assert "check the bucket" in error_from(name)
+    assert kubectl.get(POD)["metadata"]["uid"] == pod_uid
+    assert job_ids(kubectl) == {job_id}

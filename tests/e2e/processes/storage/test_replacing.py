@@ -1,0 +1,65 @@
+"""The restore pod's command, and `restoreFrom: auto`, with real brokers."""
+
+import inspect
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from anvilmq_operator import restore_script
+from tests.e2e.cli.commands import Commands
+
+
+def run_pod(cli, data, source, request_id):
+    """Run the script as the pod does."""
+    arguments = [f"--data-dir={data}", f"--source={source}", f"--id={request_id}"]
+    command = [sys.executable, "-c", inspect.getsource(restore_script), *arguments]
+    environment = cli.environment | {"PATH": str(Path(sys.executable).parent)}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+def test_backup_on_the_data_volume_is_restored_and_the_previous_database_returns(broker, tmp_path):
+    cli, data = Commands(broker.url, tmp_path), tmp_path / "data"
+    with broker:
+        first = cli.run("add", "mail", "first").out.strip()
+        backup = cli.run("admin", "backup").out.strip()
+        second = cli.run("add", "mail", "second").out.strip()
+
+    refused = run_pod(cli, data, data / "backups/missing.db", "r0")
+    assert refused.returncode == restore_script.EXIT_REFUSED
+    assert refused.stderr.startswith(f"{data}/backups/missing.json does not exist")
+    assert not (data / "replaced").exists()
+
+    assert run_pod(cli, data, backup, "r1").returncode == 0
+    with broker:
+        assert cli.run("job", "list", "-o", "name").out.split() == [first]
+        report = cli.run("doctor").out
+    assert f"ago from {Path(backup).name}" in report
+    assert "restores have kept earlier databases: replaced/r1" in report
+
+    assert run_pod(cli, data, "replaced/r1", "r2").returncode == 0
+    with broker:
+        assert cli.run("job", "list", "-o", "name").out.split() == [second, first]
+    assert [path.name for path in (data / "replaced").iterdir()] == ["r2"]
+
+
+def test_broker_starts_empty_only_if_its_location_has_been_listed_and_has_no_backup(broker, tmp_path):
+    cli, data, location = Commands(broker.url, tmp_path), tmp_path / "data", tmp_path / "backups"
+    auto = {"ANVILMQ_RESTORE_FROM": str(location), "ANVILMQ_RESTORE_ALLOW_EMPTY": "1"}
+    broker.settings |= auto | {"ANVILMQ_BACKUP_LOCATION": str(location)}
+    broker.start(wait=False)
+    assert broker.process.wait(60) == 78
+    assert not data.exists()
+
+    location.mkdir()
+    with broker:
+        job = cli.run("add", "mail", "send").out.strip()
+        backup = Path(cli.run("admin", "backup").out.strip())
+    shutil.rmtree(data)
+    with broker:
+        assert cli.run("job", "list", "-o", "name").out.split() == [job]
+
+    shutil.rmtree(data)
+    broker.settings["ANVILMQ_RESTORE_FROM"] = ""
+    with broker:
+        assert f"the broker started empty, but {location} has {backup.name}" in cli.run("doctor").out

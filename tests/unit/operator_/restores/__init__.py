@@ -1,0 +1,1 @@
+"""Requested restores, and the detection of lost data."""

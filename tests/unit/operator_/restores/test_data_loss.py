@@ -1,0 +1,126 @@
+"""A Broker that has lost its data says so until someone acknowledges it."""
+
+import msgspec
+import pytest
+
+from anvilmq_operator import model
+from anvilmq_operator.plan import notice_bodies, notice_subjects, notices
+from anvilmq_proto.v1 import system_service_pb2 as pb
+from tests.unit.operator_.restores.cluster import BACKUP, CLAIM, IMAGE, Cluster
+
+
+def new_notices(cluster, record=None):
+    """Return the lines of the next notice, and the record after it has been sent."""
+    record = record or notices.Record()
+    resource = model.resource("Broker", cluster.broker)
+    subject = notice_subjects.Subject(resource.key, resource.uid, notice_subjects.read(resource))
+    situation = notices.Situation(subject, cluster.harness.clock.wall_ms(), settle_ms=300_000, repeat_ms=0)
+    changes = [change for topic in notices.Topic if (change := notices.change_of(topic, subject, record, situation))]
+    for change in changes:
+        record = msgspec.structs.replace(record, **change.updates)
+    text = notice_bodies.body(notice_bodies.Notice("shop", changes, {}), notice_bodies.Format.TEXT)["text"]
+    return [line.partition(" Run ")[0] for line in text.splitlines()[1:]], record
+
+
+async def test_new_database_is_reported_until_it_is_acknowledged(cluster):
+    assert (await cluster.step())["DataIntact"] == "True/Unchanged: "
+    cluster.serve("second")
+    for _ in range(2):
+        status = await cluster.step()
+        assert status["DataIntact"].startswith("False/DatabaseReplaced: the database was replaced without a restore")
+    assert status["Ready"] == "True/Available: "
+    assert status["reason"] == "DatabaseReplaced"
+    assert "anvilmq.io/acknowledge-database=second" in status["DataIntact"]
+    assert cluster.api.events() == ["DatabaseReplaced"]
+    lines, record = new_notices(cluster)
+    assert lines == ["Broker `default` may have lost its data (DatabaseReplaced)."]
+    assert new_notices(cluster, record)[0] == []
+
+    cluster.annotate("acknowledge-database", "second")
+    assert (await cluster.step())["reason"] == "Available"
+    cluster.serve("third")
+    assert (await cluster.step())["reason"] == "DatabaseReplaced"
+    assert len(new_notices(cluster, record)[0]) == 1
+
+
+async def test_metric_shows_the_loss(cluster):
+    cluster.serve("second")
+    await cluster.step()
+    cluster.harness.reconciler.resync._measure()
+    sample = 'anvilmq_operator_broker_data_lost{broker_namespace="shop",reason="DatabaseReplaced"} 1.0'
+    assert sample in cluster.harness.ctx.telemetry.text().decode()
+
+
+async def test_empty_id_is_ignored(cluster):
+    cluster.serve("")
+    assert (await cluster.step())["database"]["id"] == "first"
+
+
+async def test_older_broker_cannot_say_whether_it_was_restored(cluster):
+    cluster.serve("second", features=())
+    assert "was replaced or restored" in (await cluster.step())["DataIntact"]
+
+
+async def test_hold_shows_that_an_older_broker_was_restored(cluster):
+    cluster.serve("second", features=(), restore_held_at_ms=1_000)
+    assert (await cluster.step())["reason"] == "RestoreHeld"
+
+
+async def test_restore_at_startup_ends_a_loss_and_its_hold_sends_a_notice(cluster):
+    cluster.serve("second")
+    await cluster.step()
+    cluster.serve("third", "a.db", restore_held_at_ms=1_000)
+    status = await cluster.step()
+    assert status["DataIntact"].startswith("True/Restored")
+    assert new_notices(cluster)[0] == [
+        "Broker `default` has been restored, and starts no jobs until it is resumed (RestoreHeld)."
+    ]
+
+
+async def test_upgrade_during_a_hold_makes_no_backup(cluster):
+    cluster.serve("second", "a.db", restore_held_at_ms=1_000)
+    await cluster.step()
+    await cluster.harness.set_broker(backup=BACKUP, image="registry.test/broker:2")
+    assert cluster.image == "registry.test/broker:2"
+    assert "CreateBackup" not in cluster.harness.link.calls
+
+
+async def test_new_broker_reports_the_backups_of_another_database(harness):
+    cluster = Cluster(harness)
+    cluster.responses["ListBackups"] = pb.ListBackupsResponse(unrestored_backup="old.db")
+    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": BACKUP}})
+    await cluster.step()
+    status = await cluster.step()
+    assert status["DataIntact"].startswith("False/BackupNotRestored: the broker started empty, but its backup location")
+    await cluster.step()
+    assert harness.link.calls.count("ListBackups") == 1
+
+
+async def test_claim_that_is_being_deleted_is_reported_and_stops_an_upgrade(cluster):
+    cluster.api.get("PersistentVolumeClaim", CLAIM)["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+    await cluster.harness.set_broker(backup=BACKUP, image="registry.test/broker:2")
+    status = await cluster.step()
+    assert status["reason"] == "VolumeDeleting"
+    assert cluster.image == IMAGE
+    assert new_notices(cluster)[0] == ["Broker `default` will lose its data when it next restarts (VolumeDeleting)."]
+
+
+async def test_each_series_of_failed_backups_sends_one_notice(cluster):
+    record, counts = notices.Record(), []
+    for error in ("denied", "still denied", "", "denied"):
+        cluster.responses["GetStorageInfo"] = pb.GetStorageInfoResponse(last_backup_error=error)
+        cluster.harness.clock.advance(60_000)
+        await cluster.step()
+        lines, record = new_notices(cluster, record)
+        counts.append(len(lines))
+    assert counts == [1, 0, 0, 1]
+    assert lines == ["Broker `default` cannot make backups (BackupFailed)."]
+
+
+@pytest.mark.parametrize("features", [("restore_hold",), ("restore_hold", "restore_checks")])
+async def test_only_an_older_broker_warns_that_auto_needs_a_newer_one(cluster, features):
+    cluster.serve("first", features=features)
+    await cluster.harness.set_broker(backup=BACKUP | {"restoreFrom": "auto"})
+    status = await cluster.step()
+    assert ("auto needs a broker of version 0.8" in status["Ready"]) == ("restore_checks" not in features)
+    assert status["Stalled"] == "False/OK: "

@@ -1,0 +1,67 @@
+"""The restore pod's script finishes its swap after a crash at any step, and never repeats it."""
+
+import itertools
+from pathlib import Path
+
+import pytest
+
+from anvilmq_broker.backup.restore import has_data
+from anvilmq_broker.store.db.libsql import volume
+from anvilmq_operator import restore_script as script
+
+
+class Crash(BaseException):
+    pass
+
+
+def write_database(directory, text):
+    (directory / "db").mkdir(parents=True)
+    for name in ("db/anvilmq.db", "last-backup.json"):
+        (directory / name).write_text(text)
+
+
+def contents(directory):
+    return [(directory / name).read_text() for name in ("db/anvilmq.db", "last-backup.json")]
+
+
+@pytest.mark.parametrize("source", ["/backups/a.db", "replaced/r0"])
+def test_crash_at_each_step_gives_the_new_database_and_keeps_the_old_one(tmp_path, monkeypatch, source):
+    def run_admin(command, *arguments):
+        if command == "restore":
+            write_database(Path(arguments[2]), "new")
+
+    def flush(_directory):
+        if next(steps) == crash_step:
+            raise Crash
+
+    monkeypatch.setattr(script, "_run_admin", run_admin)
+    monkeypatch.setattr(script, "_flush", flush)
+    for crash_step in range(12):
+        steps = itertools.count()
+        data = tmp_path / str(crash_step)
+        kept = data / "replaced/r1"
+        write_database(data, "old")
+        write_database(data / "replaced/r0", "new")
+        (data / "check.needed").touch()
+
+        with pytest.raises(Crash):
+            script.restore(data, source, kept, hold=False, lock_wait_s=0)
+        # A broker that started now would neither create a database nor restore the newest backup.
+        assert has_data(data)
+        script.restore(data, source, kept, hold=False, lock_wait_s=0)
+
+        assert contents(data) == ["new", "new"]
+        assert contents(kept) == ["old", "old"]
+        assert not (data / "check.needed").exists()
+        (data / "db/anvilmq.db").write_text("served")
+        script.restore(data, source, kept, hold=False, lock_wait_s=0)
+        assert contents(data) == ["served", "new"]
+        assert "replaced/r1" in volume.replaced_databases(data)
+
+
+def test_directory_of_a_running_broker_is_left_alone(tmp_path):
+    lock = volume.Lock(tmp_path, 0)
+    with pytest.raises(script.Refused, match="another process is using"):
+        script.restore(tmp_path, "a.db", tmp_path / "replaced/r1", hold=False, lock_wait_s=0)
+    lock.close()
+    assert [path.name for path in tmp_path.iterdir()] == ["broker.lock"]
