@@ -17,6 +17,7 @@ from anvilmq.tooling.connection import Settings, proxy_variable
 from anvilmq_cli import exits
 from anvilmq_cli.admin.backup_checks import check_backups
 from anvilmq_cli.admin.findings import Finding
+from anvilmq_cli.admin.gateway_checks import check_certificates, check_load
 from anvilmq_cli.admin.slot_lines import SlotLines
 from anvilmq_cli.calls.paging import pages
 from anvilmq_cli.context import Cli, PoolReport
@@ -163,7 +164,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
         )
     else:
         yield Finding("clock", "ok", "in sync with the broker")
-    for finding in _check_configuration(info):
+    for finding in (*_check_configuration(info), *check_certificates(info), *check_load(info)):
         yield finding
     # `names` are the findings to report as skipped if the broker refuses the check. The list is
     # empty for a check that prints nothing unless it finds a problem.

@@ -216,6 +216,7 @@ class _Reconciliation:
             restore_held_at_ms=info.restore_held_at_ms if info else 0,
             served_database=database,
             restore=self._restorer.restore,
+            certificates=tuple(info.certificates) if info else (),
             supports_auto=info is None or data_loss.FEATURE in info.features,
             up_to_date=upgrade.condition,
             awaited=wait_message,

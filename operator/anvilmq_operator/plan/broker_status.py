@@ -25,7 +25,7 @@ from anvilmq_operator.plan.restore import Restore
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import names as n
-from anvilmq_proto.v1.system_service_pb2 import GetStorageInfoResponse
+from anvilmq_proto.v1.system_service_pb2 import Certificate, GetStorageInfoResponse
 
 DEADLINE_MS: Final = 600_000
 """A Broker that is not ready for this long reports DeadlineExceeded."""
@@ -61,6 +61,7 @@ class Outcome(msgspec.Struct, frozen=True):
         served_database: The database that the broker last served, if that is known.
         restore: The latest requested restore, if there has been one.
         supports_auto: False if the broker is known to treat `restoreFrom: auto` as `latest`.
+        certificates: The certificates that the broker uses.
     """
 
     version: str = ""
@@ -76,6 +77,7 @@ class Outcome(msgspec.Struct, frozen=True):
     served_database: data_loss.Database | None = None
     restore: Restore | None = None
     supports_auto: bool = True
+    certificates: tuple[Certificate, ...] = ()
 
     @property
     def stopping_restore(self) -> Restore | None:
@@ -94,6 +96,7 @@ def status(
     if node := _node_holding_volume(observed, now_ms):
         result["lostNode"] = node
     _update_restore_hold(result, outcome)
+    _update_expiring_certificate(result, outcome)
     _update_backup(result, broker, outcome, now_ms)
     for name, record in (("database", outcome.served_database), ("restore", outcome.restore)):
         if record is not None:
@@ -135,6 +138,18 @@ def _update_restore_hold(status: dict[str, Any], outcome: Outcome) -> None:
         status["restoreHoldTime"] = conditions.rfc3339(outcome.restore_held_at_ms)
     elif has_broker_responded:
         status.pop("restoreHoldTime", None)
+
+
+def _update_expiring_certificate(status: dict[str, Any], outcome: Outcome) -> None:
+    """Set or remove `status.expiringCertificate`. Leave it unchanged if the broker did not respond."""
+    overdue = [certificate for certificate in outcome.certificates if certificate.renewal_overdue]
+    has_broker_responded = bool(outcome.version)
+    if overdue:
+        first = min(overdue, key=lambda certificate: certificate.expires_at_ms)
+        expiry_time = conditions.rfc3339(first.expires_at_ms)
+        status["expiringCertificate"] = {"name": first.name, "expiryTime": expiry_time}
+    elif has_broker_responded:
+        status.pop("expiringCertificate", None)
 
 
 def _update_backup(

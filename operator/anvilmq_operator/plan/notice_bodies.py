@@ -29,6 +29,7 @@ _BROKER_PREDICATES: Final = {
     Topic.DATA: "may have lost its data",
     Topic.HOLD: "has been restored, and starts no jobs until it is resumed",
     Topic.BACKUP: "cannot make backups",
+    Topic.CERTIFICATE: "has a certificate that must be renewed before it expires",
 }
 
 

@@ -78,6 +78,7 @@ class Reading(msgspec.Struct, frozen=True):
         lost_data: Why a Broker's DataIntact condition is False.
         restore_hold: The hold that keeps a restored Broker from starting jobs.
         failing_backups: The first of a Broker's consecutive failed backups.
+        expiring_certificate: A Broker's certificate whose renewal is overdue.
     """
 
     health: Health = Health.UNKNOWN
@@ -93,6 +94,7 @@ class Reading(msgspec.Struct, frozen=True):
     lost_data: Failure | None = None
     restore_hold: Failure | None = None
     failing_backups: Failure | None = None
+    expiring_certificate: Failure | None = None
 
 
 class Subject(msgspec.Struct, frozen=True):
@@ -175,7 +177,17 @@ def _read_broker(resource: model.Resource) -> Reading:
         lost_data=_lost_data(status),
         restore_hold=_since("RestoreHeld", status.get("restoreHoldTime")),
         failing_backups=_since("BackupFailed", status.get("backupFailureTime"), backup_error),
+        expiring_certificate=_expiring_certificate(status),
     )
+
+
+def _expiring_certificate(status: Mapping[str, Any]) -> Failure | None:
+    certificate = status.get("expiringCertificate")
+    if certificate is None:
+        return None
+    time = certificate["expiryTime"]
+    message = f"the {certificate['name']} certificate expires at {time}"
+    return _since("CertificateExpiring", time, message)
 
 
 def _lost_data(status: Mapping[str, Any]) -> Failure | None:

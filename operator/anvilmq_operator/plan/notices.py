@@ -37,6 +37,7 @@ class Topic(Enum):
     DATA = auto()
     HOLD = auto()
     BACKUP = auto()
+    CERTIFICATE = auto()
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -53,6 +54,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         data: The mark of its latest loss of data that was reported.
         hold: The mark of its latest hold after a restore that was reported.
         backup: The mark of its latest series of failed backups that was reported.
+        certificate: The mark of its latest expiring certificate that was reported.
         error: Why the notices of a Broker's namespace cannot be sent.
     """
 
@@ -66,6 +68,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     data: str = ""
     hold: str = ""
     backup: str = ""
+    certificate: str = ""
     error: str = ""
 
 
@@ -298,4 +301,7 @@ _RULES: Final[Mapping[Topic, _Rule]] = {
     Topic.DATA: _once(Topic.DATA, "data", lambda reading: reading.lost_data),
     Topic.HOLD: _once(Topic.HOLD, "hold", lambda reading: reading.restore_hold),
     Topic.BACKUP: _once(Topic.BACKUP, "backup", lambda reading: reading.failing_backups),
+    Topic.CERTIFICATE: _once(
+        Topic.CERTIFICATE, "certificate", lambda reading: reading.expiring_certificate
+    ),
 }

@@ -6,7 +6,8 @@ import pytest
 
 from anvilmq.admin import Admin
 from anvilmq_broker.gateway import features
-from anvilmq_proto.v1.system_service_pb2 import GetStorageInfoResponse
+from anvilmq_cli.admin import gateway_checks
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse, GetStorageInfoResponse
 from tests.support import restores
 from tests.unit.cli.broker import Broker
 from tests.unit.cli.shell import Shell
@@ -146,3 +147,27 @@ def test_job_that_holds_a_group_is_named(shell, broker):
     assert "groups" not in problems(shell)
     broker.advance(1)
     assert problems(shell)["groups"] == f"jobs have waited 5m behind job {holder} in group 'alice': mail"
+
+
+@pytest.mark.parametrize(
+    ("days_left", "is_overdue", "status", "detail"),
+    [
+        (60, False, "ok", "tls expires in 60d"),
+        (3, True, "warning", "tls expires in 3d"),
+        (-2, True, "failed", "tls expired 2d ago"),
+    ],
+)
+def test_certificate_is_reported_with_the_time_that_it_has_left(days_left, is_overdue, status, detail):
+    certificate = {"name": "tls", "expires_at_ms": (100 + days_left) * 86_400_000, "renewal_overdue": is_overdue}
+    info = GetServerInfoResponse(now_at_ms=100 * 86_400_000, certificates=[certificate])
+    (finding,) = gateway_checks.check_certificates(info)
+    assert finding.status == status
+    assert finding.detail == detail
+
+
+@pytest.mark.parametrize(
+    ("count", "peak_cpu", "remedies"), [(1, 0.5, []), (1, 0.9, ["Set ANVILMQ_GATEWAYS to 2"]), (4, 0.9, [])]
+)
+def test_busy_gateway_is_reported_if_more_would_help(count, peak_cpu, remedies):
+    findings = gateway_checks.check_load(GetServerInfoResponse(gateway_count=count, gateway_peak_cpu=peak_cpu))
+    assert [finding.remedy.partition(".")[0] for finding in findings] == remedies

@@ -33,7 +33,9 @@ def test_changelog_links_to_every_earlier_release():
 
 
 @pytest.mark.parametrize(
-    "page", [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "examples/README.md", *EARLIER_RELEASES], ids=lambda page: page.name
+    "page",
+    [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "examples/README.md", *EARLIER_RELEASES],
+    ids=lambda page: page.name,
 )
 def test_linked_files_exist(page):
     assert [path for path in linked_files(page) if not path.exists()] == []

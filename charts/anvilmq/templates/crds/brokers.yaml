@@ -1040,6 +1040,10 @@ spec:
                     type: string
                     description: Start of the latest series of failed backups for which a notice was sent.
                     maxLength: 64
+                  certificate:
+                    type: string
+                    description: Expiry time of the latest expiring certificate for which a notice was sent.
+                    maxLength: 64
                   error:
                     type: string
                     description: Why the namespace's notices cannot be sent, if they cannot.
@@ -1117,6 +1121,21 @@ spec:
                 format: date-time
                 description: Time since which backups have been failing. It is absent after a successful backup.
                 maxLength: 64
+              expiringCertificate:
+                type: object
+                description: >-
+                  A certificate of the broker that has less than 14 days and less than a sixth of its lifetime left.
+                  It is absent once the certificate has been renewed.
+                properties:
+                  name:
+                    type: string
+                    description: Which certificate it is. One of tls, tls_client_ca, link and link_ca.
+                    maxLength: 64
+                  expiryTime:
+                    type: string
+                    format: date-time
+                    description: Time when the certificate expires.
+                    maxLength: 64
               restoreHoldTime:
                 type: string
                 format: date-time

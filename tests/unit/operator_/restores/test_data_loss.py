@@ -1,4 +1,4 @@
-"""A Broker that has lost its data says so until someone acknowledges it."""
+"""A Broker reports a loss of its data until someone acknowledges it, and sends notices of other threats to it."""
 
 import msgspec
 import pytest
@@ -124,3 +124,19 @@ async def test_only_an_older_broker_warns_that_auto_needs_a_newer_one(cluster, f
     status = await cluster.step()
     assert ("auto needs a broker of version 0.8" in status["Ready"]) == ("restore_checks" not in features)
     assert status["Stalled"] == "False/OK: "
+
+
+async def test_only_a_certificate_whose_renewal_is_overdue_sends_a_notice(cluster):
+    certificate = {"name": "tls", "expires_at_ms": 1_801_000_000_000}
+    cluster.serve("first", certificates=[certificate])
+    assert "expiringCertificate" not in await cluster.step()
+    assert new_notices(cluster)[0] == []
+
+    cluster.serve("first", certificates=[certificate | {"renewal_overdue": True}])
+    assert (await cluster.step())["expiringCertificate"] == {"name": "tls", "expiryTime": "2027-01-26T21:46:40Z"}
+    (line,), record = new_notices(cluster)
+    assert "has a certificate that must be renewed before it expires (CertificateExpiring)" in line
+    assert new_notices(cluster, record)[0] == []
+
+    cluster.serve("first", certificates=[certificate | {"expires_at_ms": 1_809_000_000_000}])
+    assert "expiringCertificate" not in await cluster.step()
