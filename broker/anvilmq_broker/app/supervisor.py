@@ -6,7 +6,8 @@ are two exceptions. A gateway that fails to restart is retried while the other g
 serving, and the engine is retried while its volume is full.
 
 On PostgreSQL, restarts that are caused by a failover or a database outage do not count as crashes.
-The broker exits if the database keeps rejecting its password, which may have been rotated.
+The broker exits with code 1 if the database keeps rejecting its password, which may have been
+rotated.
 """
 
 from __future__ import annotations
@@ -176,7 +177,7 @@ class Supervisor:
                 return
             if code == EXIT_STARTUP_ERROR:
                 if not self._may_try_again(start, child.fatal):
-                    self._finish(EXIT_STARTUP_ERROR, child.fatal)
+                    self._finish(self._startup_exit_code(), child.fatal)
                     return
                 startup_errors += 1
                 self._record_startup_error(child)
@@ -215,6 +216,12 @@ class Supervisor:
         return self._health.started and (
             start.role == "gateway" or self._settings.store == "postgres"
         )
+
+    def _startup_exit_code(self) -> int:
+        """Return 1 if a restart may read a rotated password. Service managers give up after 78."""
+        if self._health.started and self._login_rejected_at_s is not None:
+            return 1
+        return EXIT_STARTUP_ERROR
 
     def _time_rejected_logins(self, fatal: Fatal | None) -> float:
         """Record the engine's startup error, and return for how long its logins have been rejected."""

@@ -30,7 +30,8 @@ def test_broker_survives_a_brief_rejection_and_exits_after_a_lasting_one(server,
 
         server.execute("ALTER ROLE broker PASSWORD 'rotated'")
         server.execute(DISCONNECT)
-        assert broker.process.wait(120) == 78
+        # The manual's systemd service would not restart the broker after exit code 78.
+        assert broker.process.wait(120) == 1
         assert "DatabaseAuthFailed" in broker.log.read_text().splitlines()[-1]
 
         broker.settings["ANVILMQ_POSTGRES_URL"] = url.replace(postgres.PASSWORD, "rotated")
