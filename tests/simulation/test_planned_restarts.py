@@ -8,6 +8,7 @@ from anvilmq.tooling import job_reasons
 from anvilmq_broker.domain.errors import StorageFull
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
+from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 from tests.simulation.restart_site import QUEUE, Site
 from tests.support.rules import rule
 
@@ -143,6 +144,48 @@ async def test_stopping_worker_waits_for_the_broker_to_take_its_result(site):
     await site.advance(21)
     assert (await site.job(job_id)).state == types.JOB_STATE_COMPLETED
     assert node.has_exited
+
+
+async def test_worker_that_exits_before_the_broker_returns_logs_its_unreported_jobs(site, caplog):
+    node = await site.start_worker()
+    await site.add(5)
+    await site.stop_broker()
+    await node.drain()
+    await site.advance(40)
+    assert node.has_exited
+    assert "outcomes_not_reported: the broker will treat 1 jobs as if this worker had died" in caplog.messages
+
+
+async def test_worker_that_reports_every_outcome_logs_no_unreported_jobs(site, caplog):
+    node = await site.start_worker()
+    await site.add(5)
+    await site.add()
+    await node.drain()
+    await site.advance(40)
+    assert node.has_exited
+    assert "outcomes_not_reported" not in caplog.text
+
+
+async def test_jobs_survive_an_outage_that_ends_just_before_the_period(site):
+    """Like a proxy, the site's network does not tell workers when the broker is back."""
+    for _ in range(4):
+        await site.start_worker()
+        await site.add()
+        await site.add()
+    await restart(site, 117)
+    await site.advance(25)
+    assert [start.is_held for start in site.starts] == [True] * 8
+
+
+async def test_cancelled_job_of_a_dead_worker_says_what_its_cancellation_waits_for(site):
+    node = await site.start_worker()
+    job_id = await site.add()
+    await site.stop_broker()
+    await node.kill()
+    await site.start_broker()
+    await site.admin.cancel_job(CancelJobRequest(job_id=job_id))
+    why = job_reasons.explain_state(await site.job(job_id), site.clock.now_ms())
+    assert why.startswith("active and being cancelled on worker")
 
 
 async def test_older_worker_gets_no_period(site):

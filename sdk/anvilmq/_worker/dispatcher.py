@@ -224,6 +224,11 @@ class Dispatcher:
             await self._clock.sleep(0.02)
         await self._wait_acknowledged()
         await self._session.close()
+        if unreported := len(self._session.leases):
+            _log.error(
+                "outcomes_not_reported: the broker will treat %d jobs as if this worker had died",
+                unreported,
+            )
         self._finish(None)
 
     def running(self) -> list[Attempt]:

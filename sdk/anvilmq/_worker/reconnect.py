@@ -41,8 +41,12 @@ class Reconnect:
         """Return a random delay, so that workers asked to reconnect do not all do so at once."""
         return self._rng() * retry.MIN_WINDOW_S
 
-    def delay_s(self, error: errors.CallError, now: float) -> float:
-        """Return the delay before reconnecting, or raise `error` if it is fatal."""
+    def delay_s(self, error: errors.CallError, now: float, deadline: float = 0.0) -> float:
+        """Return the delay before reconnecting, or raise `error` if it is fatal.
+
+        The delays shrink as `deadline` approaches. Behind a proxy, nothing ends a delay when the
+        broker returns, so a long one could outlast the deadline although the broker is back.
+        """
         if self._is_fatal(error):
             raise error
         if self._broken_since is None:
@@ -51,7 +55,10 @@ class Reconnect:
         self.reconnects += 1
         if isinstance(error, errors.Unauthenticated):
             self._auth_failures += 1
-        return retry.delay_s(now - self._broken_since, self._rng(), error)
+        scale_s = now - self._broken_since
+        if now < deadline:
+            scale_s = min(scale_s, deadline - now)
+        return retry.delay_s(scale_s, self._rng(), error)
 
     def _log_new_cause(self, error: errors.CallError) -> None:
         """Log each cause once per outage. A refused connection can give way to a TLS error."""

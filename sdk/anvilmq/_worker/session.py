@@ -297,10 +297,10 @@ class Session:
             stream.reader.cancel()
             ended = await asyncio.gather(stream.reader, return_exceptions=True)
             self._disconnected(stream)
-        return (
-            self.reconnect.go_away_delay_s()
-            if stream.go_away_received
-            else self.reconnect.delay_s(_failure(stream, ended[0]), self._clock.monotonic())
+        if stream.go_away_received:
+            return self.reconnect.go_away_delay_s()
+        return self.reconnect.delay_s(
+            _failure(stream, ended[0]), self._clock.monotonic(), self._restart_grace_until
         )
 
     async def _read(self, stream: _StreamState) -> None:

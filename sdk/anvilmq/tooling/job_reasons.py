@@ -48,8 +48,10 @@ def explain_state(job: types.Job, now_ms: int) -> str:
     """Return the job's state followed by the reason for it."""
     state = proto_values.enum_label(types.JobState, job.state)
     if job.in_restart_grace:
+        if job.cancel_requested:
+            state = "active and being cancelled"
         return (
-            f"active on worker {job.worker_id}, which has not renewed its lease since the broker's planned restart. "
+            f"{state} on worker {job.worker_id}, which has not renewed its lease since the broker's planned restart. "
             f"The job is kept for it until the restart grace period ends {_when(job.lease_expires_at_ms, now_ms)}"
         )
     if job.blocked.reason:

@@ -275,11 +275,6 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
                 )
             time.sleep(0.02)
         stopping.result()
-        if unreported := len(worker.runtime.session.leases):
-            _log.error(
-                "outcomes_not_reported: the broker will treat %d tasks as if this worker had died",
-                unreported,
-            )
 
     def _stop_io(self) -> None:
         """Close the clients and stop their thread, whose event loop aborts the process if it loses its descriptors."""
