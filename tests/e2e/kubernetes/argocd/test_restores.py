@@ -76,6 +76,11 @@ def add_job_and_back_up(site):
     return job_id
 
 
+def check_job_runs(kubectl, job_id):
+    with pools.connected(kubectl) as app:
+        assert app.handle(job_id).result_sync(timeout=pools.WAIT) == "done"
+
+
 def check_job_runs_only_after_resuming(kubectl, job_id):
     kubectl.wait("--for=jsonpath={.status.reason}=RestoreHeld", BROKER, timeout=300)
     assert kubectl.condition(BROKER, "DataIntact")["reason"] == "Restored"
@@ -83,8 +88,7 @@ def check_job_runs_only_after_resuming(kubectl, job_id):
     plugin.anvilmq(kubectl, "queue resume reports")
     assert "admin resume" in plugin.anvilmq(kubectl, f"job why {job_id}")
     plugin.anvilmq(kubectl, "admin resume")
-    with pools.connected(kubectl) as app:
-        assert app.handle(job_id).result_sync(timeout=pools.WAIT) == "done"
+    check_job_runs(kubectl, job_id)
 
 
 def test_one_commit_serves_a_first_installation_a_deleted_claim_and_a_rebuilt_namespace(site):
@@ -96,7 +100,8 @@ def test_one_commit_serves_a_first_installation_a_deleted_claim_and_a_rebuilt_na
     with site.bucket():
         kubectl("delete", POD)  # This only shortens the kubelet's backoff.
         kubectl.wait("--for=jsonpath={.status.reason}=Available", BROKER)
-        assert job_ids(kubectl) == set()
+        assert kubectl.condition(BROKER, "DataIntact")["reason"] == "Unchanged"
+        check_job_runs(kubectl, site.add_job())
 
         job_id = add_job_and_back_up(site)
         kubectl("delete", CLAIM, "--wait=false")
