@@ -15,7 +15,7 @@ from tools.cluster import packages
 
 pytestmark = pytest.mark.timeout(source_archive.TIMEOUT_S)
 
-NOBODY = 65_534
+USER_ID = 65_534
 LOCALE = "de_DE.UTF-8"
 SAMPLE_JOBS = ("shipment 6: box-600, box-601 shipped", "customer-1: invoiced", "graph restock: ordered 2 products")
 
@@ -34,7 +34,7 @@ def source(home):
         packages.install_from_debian("locales")
     subprocess.run(["localedef", "--inputfile=de_DE", "--charmap=UTF-8", home / LOCALE], check=True)
     for path in (home, *home.rglob("*")):
-        shutil.chown(path, NOBODY, NOBODY)
+        shutil.chown(path, USER_ID, USER_ID)
     return source
 
 
@@ -43,7 +43,7 @@ def as_user(home):
     """Return the options with which a process runs as the user."""
     settings = {"LANG": LOCALE, "LOCPATH": str(home), "TZ": "Pacific/Chatham"}
     settings["PYTHON"] = str(source_archive.python("3.14"))
-    return {"env": source_archive.environment(home) | settings, "user": NOBODY, "group": NOBODY, "extra_groups": []}
+    return {"env": source_archive.environment(home) | settings, "user": USER_ID, "group": USER_ID, "extra_groups": []}
 
 
 def test_make_run_completes_its_sample_jobs(source, as_user, tmp_path):
