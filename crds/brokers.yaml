@@ -1160,12 +1160,12 @@ spec:
                 maxLength: 1024
               upgrade:
                 type: object
-                description: The Broker's turn in the upgrade to the default image, once that turn has started.
+                description: The Broker's turn in the upgrade to the default image and settings, once that turn has started.
                 required: [image, phase, time]
                 properties:
                   image:
                     type: string
-                    description: Image that the Broker gets in this turn.
+                    description: Image that the Broker gets in this turn. It is empty if the Broker does not follow the default image.
                     maxLength: 1024
                   phase:
                     type: string
@@ -1176,6 +1176,43 @@ spec:
                     format: date-time
                     description: Time when the turn entered this phase.
                     maxLength: 64
+                  defaults:
+                    type: array
+                    description: The fields of brokerDefaults that this turn changes, each with a hash of its new value.
+                    maxItems: 64
+                    x-kubernetes-list-type: atomic
+                    items:
+                      type: string
+                      description: A field and a hash, as FIELD=HASH.
+                      maxLength: 128
+              defaults:
+                type: string
+                description: The values of brokerDefaults with which the broker was last up to date, as JSON.
+                maxLength: 262144
+              schemas:
+                type: array
+                description: The schema version that the broker reported with each of its latest images, newest first.
+                maxItems: 5
+                x-kubernetes-list-type: atomic
+                items:
+                  type: object
+                  description: An image and its schema version.
+                  required: [image, version]
+                  properties:
+                    image:
+                      type: string
+                      description: Image that the broker ran.
+                      maxLength: 1024
+                    version:
+                      type: integer
+                      format: int32
+                      description: Version of the database's schema. An image cannot open a database with a higher one.
+                      minimum: 1
+                      maximum: 2147483647
+              refusedImage:
+                type: string
+                description: The default image, if it was too old for the database and the broker has returned to its previous one.
+                maxLength: 1024
               imageChanges:
                 type: array
                 description: The latest changes of the image, newest first, each with the backup that preceded it.

@@ -630,7 +630,7 @@ spec:
                 maximum: 1000000000000
               conditions:
                 type: array
-                description: The Ready, Reconciling and Stalled conditions of the pool.
+                description: The Ready, Reconciling and Stalled conditions of the pool, and UpToDate while its runner is being upgraded.
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

@@ -125,6 +125,12 @@ campaign:
   run:
     - make cluster-campaign
 
+reverts:
+  tests: The removal of each optional field, and of the chart, on a real API server
+  needs: [micromamba]
+  run:
+    - make unit JOBS=0 ARGS="$(echo tests/e2e/reverts/test_*.py)"
+
 images:
   tests: The image, and its push to a registry
   needs: [a container engine]
@@ -178,7 +184,7 @@ upgrades:
   tests: Paced upgrades, their undo, and brokers that stay on an earlier release, on kind
   needs: *cluster
   run:
-    - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{paced,undo,pinned_broker}.py)"
+    - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{paced,reverts,undo,pinned_broker}.py)"
     - >-
       ANVILMQ_TEST_RELEASE=69ed2db9
       make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_7}.py)"

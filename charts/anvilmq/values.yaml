@@ -29,8 +29,8 @@ brokerImage:
   # Image digest, in the form sha256:HEX. Takes precedence over the tag.
   digest: ""
 
-# When the default image changes, one Broker is upgraded first. Once it has succeeded, this many are upgraded at a time.
-# With 0, every Broker is upgraded at once.
+# When a change of the default image or of brokerDefaults restarts the Brokers, one goes first. Once it has succeeded, this
+# many go at a time. With 0, every Broker and every runner is upgraded at once.
 maxConcurrentUpgrades: 3
 
 # Namespaces to watch. If empty, the operator watches all namespaces and uses a ClusterRole. Otherwise, it gets only a

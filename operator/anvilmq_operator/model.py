@@ -405,6 +405,7 @@ class EffectiveBroker(msgspec.Struct, frozen=True):
     pod: PodTemplate
     grace_s: int
     operator_namespace: str
+    defaults: BrokerDefaults
     defaults_to_one_gateway: bool = False
 
     @property
@@ -450,6 +451,7 @@ def effective(
         pod=pod,
         grace_s=pod.termination_grace_period_seconds or DEFAULT_GRACE_S,
         operator_namespace=operator_namespace,
+        defaults=defaults,
     )
 
 

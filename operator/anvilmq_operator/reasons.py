@@ -65,6 +65,7 @@ class Reason(StrEnum):
     UPGRADING = "Upgrading"
     UPGRADE_FAILED = "UpgradeFailed"
     UPGRADE_STOPPED = "UpgradeStopped"
+    DATABASE_TOO_NEW = "DatabaseTooNew"
     # JobScheduler, FlowTemplate and Queue: Ready
     APPLIED = "Applied"
     COMPLETED = "Completed"
@@ -264,6 +265,7 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
                 Reason.UPGRADING,
                 Reason.UPGRADE_FAILED,
                 Reason.UPGRADE_STOPPED,
+                Reason.DATABASE_TOO_NEW,
             }
         ),
     },
@@ -294,6 +296,9 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
     "WorkerPool": {
         (Condition.READY, Status.TRUE): frozenset({Reason.AVAILABLE, Reason.IDLE}),
         (Condition.READY, Status.FALSE): WAITING | STALLED | {Reason.STARTING},
+        (Condition.UP_TO_DATE, Status.FALSE): frozenset(
+            {Reason.AWAITING_TURN, Reason.UPGRADING, Reason.UPGRADE_FAILED, Reason.UPGRADE_STOPPED}
+        ),
         **{
             place: reasons
             for place, reasons in _COMMON.items()

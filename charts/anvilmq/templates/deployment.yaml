@@ -136,6 +136,14 @@ spec:
         - name: http
           containerPort: 8080
           protocol: TCP
+        # Importing the program can take minutes on a busy node.
+        startupProbe:
+          httpGet:
+            path: /healthz
+            port: http
+          periodSeconds: 1
+          timeoutSeconds: 5
+          failureThreshold: 600
         readinessProbe:
           httpGet:
             path: /readyz
@@ -147,7 +155,6 @@ spec:
           httpGet:
             path: /healthz
             port: http
-          initialDelaySeconds: 10
           periodSeconds: 10
           timeoutSeconds: 5
           failureThreshold: 6

@@ -7,6 +7,8 @@ import contextlib
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients.kube import Kube, broker_lane
 from anvilmq_operator.clients.rpc import Endpoint
@@ -72,6 +74,14 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
     return Observed(
         resource, objects, claim, pod, tls, warning, replicas, log, spec.common_labels, orphan
     )
+
+
+async def with_spec(kube: Kube, observed: Observed, spec: model.BrokerSpec) -> Observed:
+    """Update the parts of an observation that depend on `brokerDefaults`."""
+    tls = None
+    if spec.tls.enabled:
+        tls = observed.tls or await kube.find("Secret", observed.broker.key.namespace, n.TLS)
+    return replace(observed, tls=tls, common_labels=spec.common_labels)
 
 
 async def _objects(

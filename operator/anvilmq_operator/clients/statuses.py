@@ -16,7 +16,7 @@ from anvilmq_operator.errors import KubeError
 
 RETRY_MS: Final = 600_000
 """An undeclared field is tried again after this long, in case the CRD has been upgraded."""
-_UNDECLARED: Final = re.compile(r"\.status\.(\w+): field not declared in schema")
+_UNDECLARED: Final = re.compile(r"\.status\.(\w+)\S*: field not declared in schema")
 
 
 class StatusWriter:

@@ -104,19 +104,19 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
 
 
 async def _write(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> None:
-    """Add the fields `upgrade`, `imageChanges` and `reason` to a status, and write it if it has changed."""
+    """Add the records of upgrades and `reason` to a status, and write it if it has changed."""
     status = broker_status.with_reason(ctx.upgrades.with_records(resource, status))
     if not definition.same(status, resource.status, times=True):
         await ctx.write_status(resource, status)
 
 
-def _effective(ctx: Context, spec: model.BrokerSpec) -> EffectiveBroker:
-    """Return the spec with the operator's defaults applied."""
+def _effective(
+    ctx: Context, spec: model.BrokerSpec, defaults: model.BrokerDefaults
+) -> EffectiveBroker:
+    """Return the spec with the defaults applied."""
     settings = ctx.settings
     operator_namespace, _, _ = settings.manager.partition("/")  # The format is NAMESPACE/RELEASE.
-    return model.effective(
-        spec, settings.broker_defaults, settings.broker_image, operator_namespace
-    )
+    return model.effective(spec, defaults, settings.broker_image, operator_namespace)
 
 
 class _Reconciliation:
@@ -125,7 +125,7 @@ class _Reconciliation:
     def __init__(self, ctx: Context, resource: model.Resource, spec: model.BrokerSpec) -> None:
         self._ctx = ctx
         self._resource = resource
-        self._broker = _effective(ctx, spec)
+        self._broker = _effective(ctx, spec, ctx.settings.broker_defaults)
         self._namespace = resource.key.namespace
         self._stalled: Verdict | None = None
         self._rotating = False
@@ -152,12 +152,7 @@ class _Reconciliation:
                 await self._report_blocked(blocker)
                 return
             if upgrade is None:
-                await self._restorer.advance(observed)
-                self._resource = self._restorer.resource
-                observed = msgspec.structs.replace(observed, broker=self._resource)
-                upgrade = await self._choose_image(observed)
-                # Choosing the image may have written the Broker's status.
-                observed = msgspec.structs.replace(observed, broker=self._resource)
+                observed, upgrade = await self._prepare(observed)
             # Change nothing while the pre-upgrade backup runs, because a pod restart would abort
             # it. However, if the pod does not have the backup location from `spec.backup` yet,
             # continue, because the pod needs that update to make the backup.
@@ -180,6 +175,36 @@ class _Reconciliation:
         assert upgrade is not None
         await self._report(observed, upgrade, acted=acted)
 
+    async def _prepare(self, observed: plan.Observed) -> tuple[plan.Observed, Step]:
+        """Advance the restore and the upgrade, which decide what the Broker's objects should be.
+
+        Each of them can write the Broker's status, so the observation is returned updated.
+        """
+        ctx = self._ctx
+        observed = await self._use_defaults(ctx.upgrades.applied_defaults(observed), observed)
+        self._restorer = Restorer(ctx, self._resource, self._broker, self._with_image)
+        await self._restorer.advance(observed)
+        self._resource = self._restorer.resource
+        observed = msgspec.structs.replace(observed, broker=self._resource)
+        step = await self._choose_image(observed)
+        gets_new_defaults = step.defaults != self._broker.defaults
+        observed = await self._use_defaults(step.defaults, observed)
+        self._broker = self._with_image(step.image)
+        observed = msgspec.structs.replace(
+            observed, broker=self._resource, gets_new_defaults=gets_new_defaults
+        )
+        return observed, step
+
+    async def _use_defaults(
+        self, defaults: model.BrokerDefaults, observed: plan.Observed
+    ) -> plan.Observed:
+        """Render the Broker from these defaults, and return the observation that goes with them."""
+        if defaults == self._broker.defaults:
+            return observed
+        spec = model.broker_spec(self._resource.spec, defaults, self._namespace)
+        self._broker = _effective(self._ctx, spec, defaults)
+        return await observe.with_spec(self._ctx.kube, observed, spec)
+
     async def _report(self, observed: plan.Observed, upgrade: Step, *, acted: bool) -> None:
         """Check the broker's health, and write the Broker's status.
 
@@ -187,7 +212,7 @@ class _Reconciliation:
         broker's pod, this method also triggers a retry. `acted` is whether the last pass of `run`
         changed any object.
         """
-        self._ctx.upgrades.note_image(self._namespace, image_changes.current_image(observed))
+        self._ctx.upgrades.note_workload(observed)
         self._detect_stall(observed)
         await self._retry_pod_creation(observed)
         # The version is empty if no pod is ready, or if the broker does not respond.
@@ -204,6 +229,8 @@ class _Reconciliation:
         # Only a Broker on PostgreSQL has a Deployment, whose replicas each report their state.
         reports = await replicas.reports(observed.replicas) if observed.deployment else ()
         info = self._info if version else None
+        if info is not None:
+            self._ctx.upgrades.note_schema(observed, info.schema_version)
         database = self._restorer.identify(self._resource, info)
         outcome = Outcome(
             version=version,
@@ -226,7 +253,7 @@ class _Reconciliation:
         await self._finish(observed, status, outcome)
 
     async def _choose_image(self, observed: plan.Observed) -> Step:
-        """Advance the Broker's upgrade, and update `self._broker` with the image that it should run.
+        """Advance the Broker's upgrade, and return the image and the defaults that it should have.
 
         Brokers are upgraded to a new default image a few at a time, so each waits for its "turn". A
         turn succeeds when the restarted broker responds.
@@ -234,21 +261,25 @@ class _Reconciliation:
         ctx = self._ctx
         current = image_changes.current_image(observed)
         obstacle = self._restorer.keeps_image(observed)
-        if obstacle and current not in ("", self._broker.image):
+        has_old_defaults = self._broker.defaults != ctx.settings.broker_defaults
+        if obstacle and (has_old_defaults or current not in ("", self._broker.image)):
             ctx.upgrades.set_blocked(self._namespace)
-            self._broker = self._with_image(current)
             waiting = DesiredCondition(
                 Condition.UP_TO_DATE, Status.FALSE, Reason.AWAITING_TURN, obstacle
             )
-            return Step(current, waiting, is_backing_up=False)
+            return Step(current, self._broker.defaults, waiting, is_backing_up=False)
         new_broker_responds = False
-        if ctx.upgrades.awaits_result(self._namespace) and observed.is_rolled_out:
+        needs_response = ctx.upgrades.awaits_result(self._namespace) or ctx.upgrades.lacks_schema(
+            self._namespace
+        )
+        if needs_response and observed.is_rolled_out:
             new_broker_responds = bool(await self._fetch_version())
+            if self._info is not None:
+                ctx.upgrades.note_schema(observed, self._info.schema_version)
             # `_fetch_version` also recorded the new broker's features. Refresh the cached Broker,
             # so that the resources that are waiting for those features see them.
             ctx.remember(self._resource)
         step = ctx.upgrades.advance(observed, self._broker.spec, is_running=new_broker_responds)
-        self._broker = self._with_image(step.image)
         # Poll, because no watch event reports the end of the pre-upgrade backup or of a turn.
         if step.is_backing_up or ctx.upgrades.is_in_turn(self._namespace):
             ctx.queue.add(self._resource.key, ctx.settings.poll_seconds)
@@ -256,7 +287,8 @@ class _Reconciliation:
         return step
 
     def _with_image(self, image: str) -> EffectiveBroker:
-        return _effective(self._ctx, msgspec.structs.replace(self._broker.spec, image=image))
+        spec = msgspec.structs.replace(self._broker.spec, image=image)
+        return _effective(self._ctx, spec, self._broker.defaults)
 
     async def _save_upgrade(self, step: Step) -> None:
         """Save the upgrade's progress in the status, and post its Events.
@@ -423,6 +455,9 @@ class _Reconciliation:
                 await api.patch("PersistentVolumeClaim", self._namespace, n.CLAIM, patch)
             case plan.ScaleDown():
                 await api.patch("StatefulSet", self._namespace, n.NAME, {"spec": {"replicas": 0}})
+            case plan.Annotate(kind, name, annotations):
+                patch = {"metadata": {"annotations": annotations}}
+                await api.patch(kind, self._namespace, name, patch)
             case plan.Unlabel(label):
                 patch = {"metadata": {"labels": {label: None}}}
                 await api.patch(model.BROKER, self._namespace, model.BROKER_NAME, patch)
@@ -622,6 +657,8 @@ def _describe(action: plan.Action) -> str:
             return f"apply {manifest['kind']} {manifest['metadata']['name']}"
         case plan.Delete(kind, name):
             return f"delete {kind} {name}"
+        case plan.Annotate(kind, name):
+            return f"annotate {kind} {name}"
         case plan.ScaleDown():
             return f"scale down StatefulSet {n.NAME}"
         case plan.PatchClaim(grows=grows):

@@ -98,11 +98,13 @@ class Notices:
             return
         state = self._namespaces[key.namespace]
         followed = state.find(key, resource.uid)
+        previous = followed.subject.reading if followed else None
         if followed is None:
             record = msgspec.convert(resource.notice, Record)
             followed = _Followed(Subject(key, resource.uid), record, saved=record)
             state.resources[key] = followed
-        followed.subject = replace(followed.subject, reading=notice_subjects.read(resource))
+        reading = notice_subjects.reread(resource, previous, self._clock.wall_ms())
+        followed.subject = replace(followed.subject, reading=reading)
         if followed.record.count is None and not followed.subject.reading.has_finished_runs:
             # A notice counts the failed runs above a baseline. No run has finished yet, so every
             # failure will be new.

@@ -6,6 +6,8 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from anvilmq import errors
 from anvilmq.manifests import inline
 from anvilmq.pods import attempt, parts
@@ -13,10 +15,12 @@ from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq.worker import MAX_QUEUES
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import observe
+from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.controllers.context import DEMAND, Context
+from anvilmq_operator.controllers.runner_upgrades import RunnerUpgrades
 from anvilmq_operator.controllers.workqueue import Backoff
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import drift, pods, pool_status, rollout, view
+from anvilmq_operator.plan import drift, pods, pool_status, rollout, runner_upgrade, view
 from anvilmq_operator.plan.scaling import Demand, Scaler
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.pools import PoolSpec
@@ -41,6 +45,7 @@ class _State:
         is_superseded: Whether the managed pool has taken over all of the pool's handlers.
         valid: The handlers whose pod templates have passed a dry run, by name.
         applied: For each kind, the manifest that was last applied and the object that resulted.
+        up_to_date: The UpToDate condition, while the pool's runner is being upgraded.
     """
 
     pool: Pool
@@ -51,6 +56,7 @@ class _State:
     is_superseded: bool = False
     valid: dict[str, Handler] = field(default_factory=dict)
     applied: dict[str, tuple[str, str]] = field(default_factory=dict)
+    up_to_date: DesiredCondition | None = None
 
     @property
     def demand(self) -> Demand | None:
@@ -68,6 +74,7 @@ class PoolController:
         self._ctx = ctx
         self._states: dict[model.Key, _State] = {}
         self._backoff = Backoff()
+        self._runners = RunnerUpgrades(ctx)
 
     async def reconcile(self, key: model.Key) -> None:
         """Apply the pool's objects and update its status. Raises KubeError."""
@@ -75,6 +82,7 @@ class PoolController:
         resource = await observe.resource(ctx.kube, key)
         if resource is None or resource.deleting or resource.is_paused:
             self._states.pop(key, None)
+            self._runners.forget(key)
             self._backoff.forget(str(key))
             self._measure()
             if resource is None:
@@ -93,7 +101,11 @@ class PoolController:
         status = pool_status.build(
             resource, deployment, state.demand, problem, waiting_for, ctx.clock.wall_ms()
         )
+        status = pool_status.with_upgrade(
+            status, state.up_to_date, resource.generation, ctx.clock.wall_ms()
+        )
         await ctx.write_status(resource, status)
+        await self._report_failed_upgrade(resource, status)
         self._measure()
         # Until the pool is ready and rolled out, check it again with backoff. No watch event would
         # report a pod's failure, because that does not change the Deployment.
@@ -102,10 +114,21 @@ class PoolController:
             and deployment
             and rollout.is_complete(deployment)
         )
-        if is_settled:
+        upgrade_reason = conditions.reason_of(status, Condition.UP_TO_DATE)
+        if upgrade_reason == Reason.UPGRADING:
+            ctx.queue.add(key, ctx.settings.poll_seconds)  # The trial has a time limit.
+        elif is_settled and upgrade_reason != Reason.AWAITING_TURN:
             self._backoff.forget(str(key))
         else:
             ctx.queue.add(key, self._backoff.next_s(str(key), ctx.settings.poll_seconds))
+
+    async def _report_failed_upgrade(self, before: model.Resource, status: dict[str, Any]) -> None:
+        condition = conditions.find(status, Condition.UP_TO_DATE)
+        previous_reason = conditions.reason_of(before.status, Condition.UP_TO_DATE)
+        if condition.get("reason") == Reason.UPGRADE_FAILED != previous_reason:
+            await self._ctx.events.post(
+                before, Reason.UPGRADE_FAILED, condition["message"], warning=True
+            )
 
     async def _apply_and_diagnose(
         self, key: model.Key, resource: model.Resource, state: _State, deployment: Manifest | None
@@ -232,6 +255,7 @@ class PoolController:
         state.replicas = self._desired(state)
         binding = await ctx.kube.find("Secret", pool.namespace, n.BINDING)
         if binding is None:
+            self._runners.forget(resource.key)
             return deployment
         environment = render.Environment(
             url=tokens.decoded(binding, "uri"),
@@ -247,19 +271,18 @@ class PoolController:
             state.is_superseded = bool(state.spec.handlers and not spec.handlers)
             if state.is_superseded:
                 spec, state.replicas = state.spec.bound(), 0
-            manifest = render.deployment(pool, spec, environment, state.replicas)
+            manifest = await self._render(resource.key, state, spec, environment, deployment)
+            if manifest is None:
+                await self._scale(state, deployment)
+                return deployment
             for item in render.permissions(pool, environment) if state.spec.needs_account else ():
                 await self._apply_object(state, item, await self._find(item["kind"], pool))
             applied = await self._apply_object(state, manifest, deployment)
-        except (model.Malformed, KubeError):
+        except (model.Malformed, KubeError, _NameConflict) as error:
+            if not isinstance(error, KubeError) or error.is_invalid or error.is_denied:
+                self._runners.forget(resource.key)  # The other runners must not wait for this one.
             # The previous version keeps running after an invalid edit, so it must keep scaling too.
-            if (
-                deployment
-                and _is_owned(deployment, pool)
-                and deployment["spec"]["replicas"] != state.replicas
-            ):
-                name, patch = render.object_name(pool.name), {"spec": {"replicas": state.replicas}}
-                await ctx.kube.patch("Deployment", pool.namespace, name, patch)
+            await self._scale(state, deployment)
             raise
         if (
             not state.spec.needs_account
@@ -273,6 +296,64 @@ class PoolController:
                 resource, "Scaled", f"scaled from {before} to {state.replicas} replicas{cause}"
             )
         return applied
+
+    async def _render(
+        self,
+        key: model.Key,
+        state: _State,
+        spec: PoolSpec,
+        environment: render.Environment,
+        live: Manifest | None,
+    ) -> Manifest | None:
+        """Render the Deployment, with the release that its runner should have now.
+
+        Return None if the Deployment must stay as it is. Raises Malformed or KubeError.
+        """
+
+        def rendered(release: render.RunnerRelease) -> Manifest:
+            return render.deployment(
+                state.pool, spec, release.applied_to(environment), state.replicas
+            )
+
+        state.up_to_date = None
+        if not spec.handlers:
+            self._runners.forget(key)
+            return render.deployment(state.pool, spec, environment, state.replicas)
+        target = self._runners.target
+        latest = rendered(target)
+        runner = runner_upgrade.read(live, target) if live else None
+        if runner and runner.release != target and rendered(runner.release) == latest:
+            # The pool overrides whatever has changed, so it can neither suffer from it nor prove it.
+            self._runners.forget(key)
+            decision = runner_upgrade.Decision(runner.release)
+        else:
+            decision, state.up_to_date = await self._runners.decide(key, live)
+        manifest = latest if decision.release == target else rendered(decision.release)
+        is_from_earlier_operator = runner is not None and not runner.is_recorded
+        if (
+            live is not None
+            and is_from_earlier_operator
+            and state.up_to_date is not None
+            and decision.release != target
+            and not render.is_up_to_date(manifest["spec"]["template"], live)
+        ):
+            # An earlier release's runner may not understand what this operator renders.
+            message = f"{state.up_to_date.message}; changes to the pool wait for the newer runner"
+            state.up_to_date = replace(state.up_to_date, message=message)
+            return None
+        manifest["metadata"]["annotations"] = decision.annotations
+        return manifest
+
+    async def _scale(self, state: _State, deployment: Manifest | None) -> None:
+        """Change the number of replicas, and nothing else."""
+        pool = state.pool
+        if (
+            deployment
+            and _is_owned(deployment, pool)
+            and deployment["spec"]["replicas"] != state.replicas
+        ):
+            name, patch = render.object_name(pool.name), {"spec": {"replicas": state.replicas}}
+            await self._ctx.kube.patch("Deployment", pool.namespace, name, patch)
 
     async def _managed_pool_queues(self, state: _State) -> set[str]:
         """Return the queues of the operator's own pool, which this pool's handlers must not serve.
@@ -383,6 +464,7 @@ class PoolController:
             # The failures of outdated pods must not fail the rollout that fixes them.
             and render.is_up_to_date(worker, deployment)
         ]
+        self._runners.note_crash(key, pool_status.crash(workers, self._ctx.clock.wall_ms()))
         if failure := pool_status.failure(deployment, workers, self._ctx.clock.wall_ms()):
             return failure, ""
         pending = next((worker for worker in workers if pods.phase(worker) == "Pending"), None)

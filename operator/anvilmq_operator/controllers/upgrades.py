@@ -1,9 +1,9 @@
-"""Follows every Broker's part in an upgrade, and tells each reconciliation which image to use."""
+"""Follows every Broker's part in an upgrade, and tells each reconciliation which image and defaults to use."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
@@ -15,9 +15,17 @@ from anvilmq_operator.clock import Clock
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.controllers.upgrade_backups import UpgradeBackups
-from anvilmq_operator.plan import image_changes, migration, upgrade
+from anvilmq_operator.plan import (
+    image_changes,
+    live_defaults,
+    migration,
+    paced_defaults,
+    rollout,
+    upgrade,
+)
 from anvilmq_operator.plan.broker import Observed
-from anvilmq_operator.plan.image_changes import Changes
+from anvilmq_operator.plan.image_changes import Changes, Schema
+from anvilmq_operator.plan.paced_defaults import Values
 from anvilmq_operator.plan.upgrade import Member, Policy, Progress, Turn
 from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_operator.settings import Settings
@@ -25,9 +33,10 @@ from anvilmq_operator.telemetry import Telemetry
 
 
 class Step(msgspec.Struct, frozen=True):
-    """The image that a reconciliation must use. During a backup, it is still the previous one."""
+    """The image and defaults for a reconciliation. During a backup, they are the previous ones."""
 
     image: str
+    defaults: model.BrokerDefaults
     condition: DesiredCondition
     is_backing_up: bool
 
@@ -39,6 +48,12 @@ class _Followed:
     Attributes:
         member: The Broker's image, health and turn, as the rules in `plan.upgrade` see them.
         changes: The latest changes of its image, newest first.
+        schemas: The schema versions of its latest images, newest first.
+        refused_image: The default image, if that has refused its database.
+        applied: The defaults that its workload was rendered from, if they are known.
+        held: Those of them that it keeps until its turn.
+        defaults_record: The value of `status.defaults`. Unlike `applied`, it holds only values from
+            the operator's settings, which the namespace's users cannot edit.
         is_blocked: Whether its last reconciliation ended before it could have taken a turn.
         is_too_old: Whether its spec uses a field that its current image does not support.
     """
@@ -46,12 +61,17 @@ class _Followed:
     uid: str
     member: Member
     changes: Changes
+    schemas: tuple[Schema, ...] = ()
+    refused_image: str = ""
+    applied: Values | None = None
+    held: Values = field(default_factory=dict)
+    defaults_record: str = ""
     is_blocked: bool = False
     is_too_old: bool = False
 
 
 class Upgrades:
-    """Moves the Brokers to a new default image, a few at a time.
+    """Moves the Brokers to a new default image and new defaults, a few at a time.
 
     A Broker's *turn* is its own upgrade: a backup, a restart with the new image, and then success
     or failure. A *member* is the state of one Broker. It is *absent* if it cannot restart now, for
@@ -70,8 +90,13 @@ class Upgrades:
         queue: Callable[[model.Key], None],
     ) -> None:
         image = model.default_image(settings.broker_defaults, settings.broker_image)
+        self._defaults = settings.broker_defaults
+        self._values = paced_defaults.values_of(self._defaults)
         self._policy = Policy(
-            image, settings.max_concurrent_upgrades, settings.upgrade_timeout_seconds * 1_000
+            image,
+            settings.max_concurrent_upgrades,
+            settings.upgrade_timeout_seconds * 1_000,
+            paced_defaults.marks(self._values, paced_defaults.FIELDS),
         )
         self._registry = registry
         self._clock = clock
@@ -88,6 +113,8 @@ class Upgrades:
             followed = _from_status(broker)
             self._followed[namespace] = followed
         followed.member = _with_spec_and_health(broker, followed.member)
+        self._compare_defaults(followed, broker)
+        self._compare_schemas(followed)
         # `set_aside` marks the Broker as absent. A Broker whose last reconciliation could not
         # proceed (`is_blocked`) cannot restart either, so it also counts as absent.
         if followed.is_blocked or _is_absent(broker):
@@ -144,12 +171,41 @@ class Upgrades:
         if followed is None or followed.member.is_absent:
             return False
         if upgrade.is_waiting(followed.member, self._policy):
+            if not upgrade.lacks_image(followed.member, self._policy):
+                return False
             members = [one.member for one in self._followed.values()]
             return not upgrade.progress(members, self._policy, self._clock.wall_ms()).is_stopped
-        return self.is_in_turn(namespace)
+        turn = followed.member.turn
+        return self.is_in_turn(namespace) and turn is not None and bool(turn.image)
+
+    def applied_defaults(self, observed: Observed) -> model.BrokerDefaults:
+        """Return the defaults that a Broker has until its turn. Call this before `advance`."""
+        self.load(observed.broker)
+        followed = self._followed[observed.broker.key.namespace]
+        self._read_workload(followed, observed)
+        return paced_defaults.with_values(self._defaults, followed.held)
+
+    def lacks_schema(self, namespace: str) -> bool:
+        """Return whether a Broker has yet to report the schema version of an image that it will lose."""
+        member = self._followed[namespace].member
+        return upgrade.lacks_image(member, self._policy) and member.served_image != member.image
+
+    def note_schema(self, observed: Observed, version: int) -> None:
+        """Record the schema version that a broker has reported."""
+        followed = self._followed.get(observed.broker.key.namespace)
+        if followed is not None and version and observed.is_rolled_out:
+            schema = Schema(image_changes.current_image(observed), version)
+            followed.schemas = image_changes.with_schema(followed.schemas, schema)
+            known = self._policy.schema
+            self._compare_schemas(followed)
+            if self._policy.schema != known:
+                # This decides whether the Brokers with a later schema can get the default image.
+                for namespace, other in self._followed.items():
+                    if other.member.schema > (known or self._policy.schema):
+                        self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
 
     def advance(self, observed: Observed, spec: model.BrokerSpec, *, is_running: bool) -> Step:
-        """Move a Broker's upgrade forward, and return the image that it must use now.
+        """Move a Broker's upgrade forward, and return what it must use now.
 
         The caller must save the status from `with_records` before it changes the workload.
 
@@ -166,41 +222,50 @@ class Upgrades:
         # If a bystander is only down for a restart, postpone its new image so that it can be backed
         # up first. Do not postpone it if the user has just removed spec.image (`was_pinned`),
         # because a user's edit takes effect at once.
-        may_wait_for_restart = namespace in progress.bystanders and not member.was_pinned
+        may_wait_for_restart = (
+            namespace in progress.bystanders
+            and upgrade.lacks_image(member, self._policy)
+            and not member.was_pinned
+        )
         if may_wait_for_restart and image_changes.is_restarting(observed, spec, now_ms):
             decision = upgrade.Decision(member.image, member.turn)
 
         # The Broker keeps its current image until the backup has an outcome. Its turn then moves
         # from the BackingUp phase to Restarting.
         is_backing_up = self._advance_backup(followed, observed, spec, decision.image)
-        turn = (
-            decision.turn
-            if is_backing_up
-            else upgrade.after_backup(decision.turn, self._policy, now_ms)
-        )
+        turn = decision.turn if is_backing_up else upgrade.after_backup(decision.turn, now_ms)
         followed.member = replace(member, turn=turn)
 
         has_turn_changed = followed.member != member
         if has_turn_changed or upgrade.is_waiting(member, self._policy):
             progress = self._queue_affected()  # Other Brokers may be able to start now.
         condition = upgrade.condition(
-            followed.member, decision.image, progress, self._policy, is_backing_up=is_backing_up
+            followed.member, decision, progress, self._policy, is_backing_up=is_backing_up
         )
-        return Step(member.image if is_backing_up else decision.image, condition, is_backing_up)
+        defaults = self._defaults
+        if is_backing_up or not decision.gets_defaults:
+            defaults = paced_defaults.with_values(defaults, followed.held)
+        image = member.image if is_backing_up else decision.image
+        return Step(image, defaults, condition, is_backing_up)
 
-    def note_image(self, namespace: str, image: str) -> None:
-        """Record the image that a Broker's workload has at the end of a reconciliation."""
-        if followed := self._followed.get(namespace):
-            followed.member = replace(followed.member, image=image)
-            followed.changes = image_changes.with_applied(followed.changes, image)
+    def note_workload(self, observed: Observed) -> None:
+        """Record the image and the defaults that a Broker has at the end of a reconciliation."""
+        if followed := self._followed.get(observed.broker.key.namespace):
+            self._read_workload(followed, observed)
+            followed.changes = image_changes.with_applied(followed.changes, followed.member.image)
+            if followed.applied is not None and not followed.held:
+                followed.defaults_record = paced_defaults.encode(self._values)
 
     def with_records(self, broker: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
-        """Return the status with up-to-date `upgrade` and `imageChanges` fields. Either is left out if it is empty."""
+        """Return the status with up-to-date records of upgrades. Empty ones are left out."""
         followed = self._followed.get(broker.key.namespace)
         if followed is None or followed.uid != broker.uid:
             return status
         records = {
-            "upgrade": msgspec.to_builtins(followed.member.turn),
+            "upgrade": msgspec.json.decode(msgspec.json.encode(followed.member.turn)),
+            "schemas": [msgspec.to_builtins(schema) for schema in followed.schemas],
+            "refusedImage": followed.refused_image,
+            "defaults": followed.defaults_record,
             "imageChanges": [msgspec.to_builtins(change) for change in followed.changes],
         }
         kept = {name: value for name, value in status.items() if name not in records}
@@ -229,11 +294,76 @@ class Upgrades:
         has_healthy_conditions = followed.member.is_healthy
         followed.member = replace(
             followed.member,
-            image=image_changes.current_image(observed),
             is_healthy=has_healthy_conditions and observed.serves,
             has_new_volume=image_changes.has_new_volume(followed.changes, observed),
         )
+        member = followed.member
+        # An image that has served this database before cannot be too old for it.
+        is_untried = member.image == self._policy.image != member.served_image
+        if is_untried and image_changes.is_database_refused(observed):
+            followed.refused_image = member.image
+            self._compare_schemas(followed)
+        if not member.image:
+            self._avoid_failed_changes(followed, observed.broker)
         return followed
+
+    def _read_workload(self, followed: _Followed, observed: Observed) -> None:
+        followed.member = replace(followed.member, image=image_changes.current_image(observed))
+        followed.applied = live_defaults.read(observed, self._defaults) or followed.applied
+        self._compare_defaults(followed, observed.broker)
+
+    def _compare_defaults(self, followed: _Followed, broker: model.Resource) -> None:
+        """Find the defaults that a Broker keeps until its turn."""
+        image = followed.member.image or self._policy.image
+        followed.held = paced_defaults.held(broker, image, followed.applied or {}, self._defaults)
+        overridden = paced_defaults.overridden(broker.spec)
+        followed.member = replace(
+            followed.member,
+            due_defaults=paced_defaults.marks(self._values, followed.held),
+            overridden_defaults=paced_defaults.marks(self._values, overridden),
+        )
+
+    def _compare_schemas(self, followed: _Followed) -> None:
+        """Update what is known about a Broker's database, and about the schema of the default image."""
+        for schema in followed.schemas:
+            # A tag can move to a newer build, so trust the highest version.
+            if schema.image == self._policy.image and schema.version > self._policy.schema:
+                self._policy = replace(self._policy, schema=schema.version)
+        if followed.member.pinned_image or followed.refused_image != self._policy.image:
+            followed.refused_image = ""
+        latest = followed.schemas[0] if followed.schemas else Schema("", 0)
+        followed.member = replace(
+            followed.member,
+            served_image=latest.image,
+            schema=latest.version,
+            fallback_image=image_changes.image_before(followed.changes, followed.refused_image),
+        )
+
+    def _avoid_failed_changes(self, new: _Followed, broker: model.Resource) -> None:
+        """While an unproven upgrade is stopped, treat a new Broker as if it had the previous values."""
+        state = self._progress()
+        if not state.is_stopped or state.is_proven:
+            return
+        working: list[Schema] = []
+        previous_values: dict[str, Any] = {}
+        for other in self._followed.values():
+            if record := paced_defaults.decode(other.defaults_record):
+                previous_values |= {path: record[path] for path in other.held}
+            if upgrade.lacks_image(other.member, self._policy) and other.member.is_healthy:
+                working.append(Schema(other.member.image, other.member.schema))
+            elif upgrade.has_failed(other.member, self._policy, self._clock.wall_ms()):
+                working += other.schemas[:1]
+        # A namespace's users can choose its image, so they must not be able to spread their own.
+        trusted = [
+            schema
+            for schema in working
+            if rollout.is_same_repository(schema.image, self._policy.image)
+        ]
+        if trusted and not new.member.pinned_image:
+            newest = max(trusted, key=lambda schema: schema.version)
+            new.member = replace(new.member, image=newest.image)
+        new.applied = {**self._values, **previous_values}
+        self._compare_defaults(new, broker)
 
     def _advance_backup(
         self, followed: _Followed, observed: Observed, spec: model.BrokerSpec, image: str
@@ -309,14 +439,23 @@ def _from_status(broker: model.Resource) -> _Followed:
     image = broker.status.get("image", "")
     turn = msgspec.convert(broker.status.get("upgrade"), Turn | None)
     changes = msgspec.convert(broker.status.get("imageChanges", ()), Changes)
-    if turn is not None and turn.image != image and changes:
+    if turn is not None and turn.image not in ("", image) and changes:
         latest = changes[0]
         if latest.applied and latest.image != image:
             # Neither the turn nor the history names the Broker's actual image, so the turn is
             # obsolete. This happens after `helm rollback` to an older operator, which changes the
             # image without updating these records.
             turn = None
-    return _Followed(broker.uid, Member(broker.key.namespace, image, turn=turn), changes)
+    defaults_record = broker.status.get("defaults", "")
+    return _Followed(
+        broker.uid,
+        Member(broker.key.namespace, image, turn=turn),
+        changes,
+        schemas=msgspec.convert(broker.status.get("schemas", ()), tuple[Schema, ...]),
+        refused_image=broker.status.get("refusedImage", ""),
+        applied=paced_defaults.decode(defaults_record),
+        defaults_record=defaults_record,
+    )
 
 
 def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:

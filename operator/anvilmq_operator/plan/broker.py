@@ -10,7 +10,7 @@ import msgspec
 from anvilmq_operator import model
 from anvilmq_operator import render as rendering
 from anvilmq_operator.model import EffectiveBroker
-from anvilmq_operator.plan import drift, gateways, pods, rollout
+from anvilmq_operator.plan import drift, gateways, paced_defaults, pods, rollout
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import dashboard, deployment, statefulset
 from anvilmq_operator.render import names as n
@@ -44,6 +44,8 @@ DASHBOARD_REFS: Final = (
     ("Service", n.DASHBOARD),
     ("NetworkPolicy", n.DASHBOARD),
 )
+_HASHED_KINDS: Final = ("StatefulSet", "Deployment", "NetworkPolicy")
+"""The kinds in which a user's settings end up inside atomic fields."""
 MIN_EXPANSION_BACKOFF_MS: Final = 300_000
 MAX_EXPANSION_BACKOFF_MS: Final = 3_600_000
 """Bounds of the exponential backoff for a rejected volume expansion."""
@@ -66,6 +68,8 @@ class Observed(msgspec.Struct, frozen=True):
     common_labels: dict[str, str] = msgspec.field(default_factory=dict)
     orphan: Manifest | None = None
     """The broker's pod while its StatefulSet is being recreated, as for a larger volume."""
+    gets_new_defaults: bool = False
+    """Whether this reconciliation changes the `brokerDefaults` of the broker's pod."""
 
     @property
     def stateful_set(self) -> Manifest | None:
@@ -150,7 +154,15 @@ class ScaleDown(msgspec.Struct, frozen=True):
     """Stop the StatefulSet's pod, and change nothing else."""
 
 
-Action = Apply | Delete | PatchClaim | Unlabel | ScaleDown
+class Annotate(msgspec.Struct, frozen=True):
+    """Add annotations to an object, and change nothing else."""
+
+    kind: str
+    name: str
+    annotations: dict[str, str]
+
+
+Action = Apply | Delete | PatchClaim | Unlabel | ScaleDown | Annotate
 
 
 class Blocked(msgspec.Struct, frozen=True):
@@ -245,7 +257,7 @@ def on_volume(
     actions = apply_changed(common, observed)
     actions += _delete_unused([*common, stateful_set, *extras], observed)
     actions += update_claim(observed, broker, volume)
-    actions += _stateful_set(stateful_set, observed)
+    actions += _stateful_set(stateful_set, observed, broker)
     if pods.is_stuck(observed.pod, observed.stateful_set) and observed.pod is not None:
         actions.append(Delete("Pod", n.POD, observed.pod["metadata"]["uid"]))
     return actions + apply_changed(extras, observed)
@@ -271,16 +283,48 @@ def on_postgres(
     # A volume that remains after a migration still follows the deletion policy, but is not
     # expanded.
     retained = update_claim(observed, broker, volume_of(observed, broker, expansion_rejected=True))
-    return [*_delete_unused(desired, observed), *apply_changed(desired, observed), *retained]
+    updates = apply_changed(desired, observed, broker.defaults)
+    return [*_delete_unused(desired, observed), *updates, *retained]
 
 
-def apply_changed(manifests: list[Manifest], observed: Observed) -> list[Action]:
-    """Apply the manifests that are missing or differ from their live objects."""
-    return [
-        Apply(_guarded(manifest, observed))
-        for manifest in manifests
-        if _changed(manifest, observed)
-    ]
+def apply_changed(
+    manifests: list[Manifest], observed: Observed, defaults: model.BrokerDefaults | None = None
+) -> list[Action]:
+    """Apply the manifests that are missing or differ from their live objects.
+
+    If one of them is the broker's workload, it records the `defaults`.
+    """
+    actions = (_update(manifest, observed, defaults) for manifest in manifests)
+    return [action for action in actions if action is not None]
+
+
+def _update(
+    manifest: Manifest, observed: Observed, defaults: model.BrokerDefaults | None
+) -> Action | None:
+    """Return the action that makes an object match its manifest, or None if it already does."""
+    kind, name = manifest["kind"], manifest["metadata"]["name"]
+    live = observed.objects.get((kind, name))
+    desired = drift.with_spec_hash(manifest) if kind in _HASHED_KINDS else manifest
+    is_workload = kind in model.WORKLOADS and name == n.NAME
+    if defaults is not None and is_workload:
+        record = paced_defaults.encode(paced_defaults.values_of(defaults))
+        desired["metadata"]["annotations"][n.DEFAULTS] = record
+    if live is None:
+        return Apply(desired)
+    if not drift.differs(desired, live):
+        return None
+    if is_workload and _lacks_only_records(manifest, live, observed):
+        # Applying the spec could remove a leftover field, and so restart the broker out of turn.
+        return Annotate(kind, name, desired["metadata"]["annotations"])
+    return Apply(_guarded(desired, observed))
+
+
+def _lacks_only_records(manifest: Manifest, live: Manifest, observed: Observed) -> bool:
+    """Return whether an earlier operator wrote the workload, and nothing has asked for a change since."""
+    if n.SPEC_HASH in (live["metadata"].get("annotations") or {}):
+        return False
+    is_edited = observed.broker.status.get("observedGeneration") != observed.broker.generation
+    return not (is_edited or observed.gets_new_defaults or drift.differs(manifest, live))
 
 
 def _guarded(manifest: Manifest, observed: Observed) -> Manifest:
@@ -406,11 +450,6 @@ def unlabel(broker: model.Resource) -> list[Action]:
     return [Unlabel()] if model.IMPLICIT in broker.labels and broker.spec else []
 
 
-def _changed(manifest: Manifest, observed: Observed) -> bool:
-    live = observed.objects.get((manifest["kind"], manifest["metadata"]["name"]))
-    return live is None or drift.differs(manifest, live)
-
-
 def _delete_unused(desired: list[Manifest], observed: Observed) -> list[Action]:
     names = {(item["kind"], item["metadata"]["name"]) for item in desired}
     return [
@@ -476,10 +515,10 @@ def _takes_new_defaults(observed: Observed, broker: EffectiveBroker) -> bool:
     return live_image != broker.image or statefulset.RESTART_GRACE_VARIABLE in variables
 
 
-def _stateful_set(manifest: Manifest, observed: Observed) -> list[Action]:
+def _stateful_set(manifest: Manifest, observed: Observed, broker: EffectiveBroker) -> list[Action]:
     live, template = observed.stateful_set, _live_template(observed)
     if live is None or template is None:
-        return [Apply(manifest)]
+        return apply_changed([manifest], observed, broker.defaults)
     desired = manifest["spec"]["volumeClaimTemplates"][0]
     if drift.quantity(requested(template)) != drift.quantity(requested(desired)):
         # Claim templates are immutable, so recreate the StatefulSet. The new one adopts the running
@@ -488,7 +527,7 @@ def _stateful_set(manifest: Manifest, observed: Observed) -> list[Action]:
     # Keep the size as it is written in the live object. The API server would reject an equal size
     # in other units.
     desired["spec"]["resources"]["requests"]["storage"] = requested(template)
-    return [Apply(manifest)] if drift.differs(manifest, live) else []
+    return apply_changed([manifest], observed, broker.defaults)
 
 
 def _live_template(observed: Observed) -> Manifest | None:

@@ -325,7 +325,7 @@ def _unready_message(observed: plan.Observed, broker: EffectiveBroker, outcome: 
         return (
             problem.message
             if problem
-            else message or pods.waiting_reason(observed.pod) or observed.warning
+            else message or pods.unready_cause(observed.pod) or observed.warning
         )
     if message:
         return message
@@ -340,7 +340,7 @@ def _unready_message(observed: plan.Observed, broker: EffectiveBroker, outcome: 
     ):
         return "the cluster has no default StorageClass; set spec.storage.storageClassName or mark a class as the default"
     if observed.pod is not None:
-        return pods.waiting_reason(observed.pod)
+        return pods.unready_cause(observed.pod)
     if observed.stateful_set is None:
         return ""
     phase = ((observed.claim or {}).get("status") or {}).get("phase", "absent")

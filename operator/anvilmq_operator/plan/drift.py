@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any, Final
 
-from anvilmq_operator.render.names import MANAGER
+from anvilmq.pods import parts
+from anvilmq_operator.render.names import MANAGER, SPEC_HASH
 
 _KEYS: Final = ("uid", "mountPath", "containerPort", "name", "port")
 """Fields that identify items in Kubernetes lists, in order of preference."""
@@ -24,6 +25,32 @@ _FACTORS: Final[Mapping[str | None, Decimal]] = {
 def differs(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
     """Return whether a desired field differs, or the live object has a field that we own but no longer set."""
     return _mismatches(desired, live) or _has_obsolete_fields(desired, live)
+
+
+def with_spec_hash(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    """Annotate a manifest with a hash of its spec, so that `differs` notices every change of it.
+
+    Kubernetes records the owner of an atomic field, such as `nodeSelector`, but not its contents.
+    A key that we have removed from such a field would look like one of the server's defaults.
+    """
+    annotations = manifest["metadata"].get("annotations", {})
+    annotations = annotations | {SPEC_HASH: parts.fingerprint(manifest["spec"])}
+    return {**manifest, "metadata": manifest["metadata"] | {"annotations": annotations}}
+
+
+def is_equivalent(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
+    """Return whether two maps are equal, apart from empty values and the units of quantities."""
+    return not (_mismatches(first, second) or _mismatches(second, first))
+
+
+def own_annotations(live: Mapping[str, Any]) -> dict[str, str]:
+    """Return an object's annotations, except those that another manager has added."""
+    annotations: dict[str, str] = live.get("metadata", {}).get("annotations") or {}
+    fields = _own_fields(live)
+    if fields is None:
+        return annotations
+    owned = fields.get("f:metadata", {}).get("f:annotations", {})
+    return {name: value for name, value in annotations.items() if f"f:{name}" in owned}
 
 
 def is_unchanged(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
@@ -96,14 +123,19 @@ def _same_quantity(expected: str, actual: str) -> bool:
 
 
 def _has_obsolete_fields(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
+    return _owns_more(_own_fields(live) or {}, desired)
+
+
+def _own_fields(live: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the managedFields set of the operator's last apply, if the object has one."""
     for entry in live.get("metadata", {}).get("managedFields") or ():
         if (
             entry.get("manager") == MANAGER
             and entry.get("operation") == "Apply"
             and not entry.get("subresource")
         ):
-            return _owns_more(entry.get("fieldsV1") or {}, desired)
-    return False
+            return entry.get("fieldsV1") or {}
+    return None
 
 
 def _owns_more(fields: Mapping[str, Any], desired: Any) -> bool:

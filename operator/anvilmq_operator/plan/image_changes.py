@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from anvilmq.tooling.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import pods, rollout
 from anvilmq_operator.plan.broker import Observed
@@ -43,6 +44,42 @@ class ImageChange(msgspec.Struct, frozen=True, rename="camel", omit_defaults=Tru
 
 Changes = tuple[ImageChange, ...]
 """The latest changes, newest first."""
+
+
+class Schema(msgspec.Struct, frozen=True):
+    """An entry of `status.schemas`: the schema version that the broker reported with an image."""
+
+    image: str
+    version: int
+
+
+def with_schema(schemas: tuple[Schema, ...], latest: Schema) -> tuple[Schema, ...]:
+    """Return the schemas of the broker's latest images, newest first."""
+    earlier = [schema for schema in schemas if schema.image != latest.image]
+    return (latest, *earlier[:MAX_CHANGES])
+
+
+def is_database_refused(observed: Observed) -> bool:
+    """Return whether the workload's current image has found the database too new."""
+    pod, workload = observed.pod, observed.workload
+    if pod is None or workload is None or pods.is_deleting(pod):
+        return False
+    is_seen = workload.get("status", {}).get("observedGeneration") == workload["metadata"].get(
+        "generation"
+    )
+    is_current = is_seen and not pods.is_stuck(pod, observed.stateful_set)
+    reason, _ = pods.termination_reason(pod)
+    return is_current and reason is Reason.DOWNGRADE_REFUSED
+
+
+def image_before(changes: Changes, image: str) -> str:
+    """Return the image that the broker had before `image`, or has returned to. It is empty if there is none."""
+    for change in changes:
+        if change.image == image:
+            return change.previous_image
+        if change.previous_image == image:
+            return change.image
+    return ""
 
 
 def current_image(observed: Observed) -> str:
@@ -105,12 +142,15 @@ def _drop_one_if_full(changes: Changes) -> Changes:
 
 
 def has_new_volume(changes: Changes, observed: Observed) -> bool:
-    """Return whether the broker's volume was replaced after the latest change of its image, as in a restore."""
-    if not changes or observed.claim is None:
+    """Return whether the broker's volume was replaced or restored after the latest change of its image."""
+    if not changes:
         return False
-    created_at: str = observed.claim["metadata"]["creationTimestamp"]
-    latest_change = changes[0]
-    return created_at > latest_change.time  # Both are RFC 3339 times in UTC, which sort as text.
+    times = [observed.claim["metadata"]["creationTimestamp"]] if observed.claim else []
+    restore = observed.broker.status.get("restore", {})
+    if restore.get("phase") in (Phase.STARTING, Phase.BACKING_UP, Phase.COMPLETED):
+        times.append(restore["time"])
+    # These are RFC 3339 times in UTC, which sort as text.
+    return any(time > changes[0].time for time in times)
 
 
 def with_applied(changes: Changes, current: str) -> Changes:

@@ -194,6 +194,9 @@ def _line(notice: Notice, change: Change, format: Format) -> str:
     if not change.is_problem:
         return f"{key.kind} `{key.name}` has recovered."
     sentences = [f"{key.kind} `{key.name}` {_predicate(change)} ({change.reason})."]
+    if change.topic is Topic.UPGRADE:
+        # The operator wrote this message. It names the change, and says if the upgrade has stopped.
+        sentences.append(f"{change.message[:1].upper()}{change.message[1:]}.")
     if change.run_id:
         sentences.append(_run_sentence(change, notice.runs.get(change.run_id, Run())))
     url = _url(notice, change)

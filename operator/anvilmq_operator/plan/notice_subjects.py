@@ -134,6 +134,22 @@ def read(resource: model.Resource) -> Reading:
     return readers[resource.key.kind](resource)
 
 
+def reread(resource: model.Resource, previous: Reading | None, now_ms: int) -> Reading:
+    """Summarize a resource, given its previous summary if it has one.
+
+    A FlowRun's condition is Unknown both while it runs and while it waits, so the condition's time
+    does not say when a wait began. The wait is timed from when the operator first saw it.
+    """
+    reading = read(resource)
+    if resource.key.kind != model.FLOW_RUN or not reading.problems:
+        return reading
+    if previous is None and not reading.flow_id:
+        return reading  # It has never run, so it has been waiting since the condition's time.
+    since_ms = previous.since_ms if previous is not None and previous.problems else now_ms
+    problems = tuple(replace(problem, since_ms=since_ms) for problem in reading.problems)
+    return replace(reading, since_ms=since_ms, problems=problems)
+
+
 def with_failures(subject: Subject, definition: system_service_pb2.Definition) -> Subject:
     """Add the failed runs that the broker has counted for a scheduler or template."""
     if subject.key.kind == model.JOB_SCHEDULER:

@@ -35,6 +35,7 @@ AUTO_UNSUPPORTED: Final = (
     "cannot start on an empty volume while there is no backup"
 )
 _KILL_MARGIN_MS: Final = 60_000
+_MAX_OUTPUT: Final = 600
 
 Live = pod_status.Live
 phase = pod_status.phase
@@ -175,7 +176,7 @@ def termination_reason(pod: Live | None) -> tuple[Reason | None, str]:
 def last_exit(pod: Live, container_name: str) -> dict[str, Any]:
     """Return a container's latest termination. An injected sidecar can keep its pod running."""
     for container in (pod.get("status") or {}).get("containerStatuses") or ():
-        if container["name"] == container_name:
+        if container.get("name", "") == container_name:
             states = (container.get(name, {}).get("terminated") for name in ("state", "lastState"))
             return next(filter(None, states), {})
     return {}
@@ -186,6 +187,26 @@ def with_spec_fields(message: str) -> str:
     for setting, field in (("URL", "secretRef"), ("CA_FILE", "caSecretRef"), ("SCHEMA", "schema")):
         message = message.replace(f"ANVILMQ_POSTGRES_{setting}", f"spec.storage.postgres.{field}")
     return message
+
+
+def describe_crash(container_name: str, terminated: Live) -> str:
+    """Say how a container failed, with the end of its output."""
+    output = " ".join(terminated.get("message", "").split())[-_MAX_OUTPUT:]
+    summary = f"container {container_name} {describe_exit(terminated)}"
+    return f"{summary}: {output}" if output else summary
+
+
+def unready_cause(pod: Live | None) -> str:
+    """Return how an unready container last crashed, or else why the pod is waiting."""
+    waiting = waiting_reason(pod)
+    if pod is None or (waiting and not waiting.startswith("CrashLoopBackOff")):
+        return waiting
+    for container in (pod.get("status") or {}).get("containerStatuses") or ():
+        name = container.get("name", "")
+        terminated = last_exit(pod, name)
+        if terminated.get("exitCode") and not container.get("ready"):
+            return describe_crash(name, terminated)
+    return waiting
 
 
 def waiting_reason(pod: Live | None) -> str:

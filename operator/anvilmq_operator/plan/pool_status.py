@@ -17,13 +17,18 @@ MAX_START_MS: Final = 300_000
 _RECENT_CRASH_MS: Final = 60_000
 """A container without probes is ready between crashes, so it counts as failing for this long after each one."""
 _NORMAL_WAITS: Final = ("ContainerCreating", "PodInitializing")
-_MAX_OUTPUT: Final = 600
 
 
 def failure(deployment: Live, workers: Iterable[Live], now_ms: int) -> Verdict | None:
     """Explain why a worker cannot run, unless it is only slow to start."""
     if message := rollout.creation_error(deployment):
         return Verdict(Reason.WORKER_FAILED, message)
+    message = crash(workers, now_ms)
+    return Verdict(Reason.WORKER_FAILED, message) if message else None
+
+
+def crash(workers: Iterable[Live], now_ms: int) -> str:
+    """Explain why a worker's container cannot run, or return an empty string."""
     for worker in workers:
         status = worker.get("status") or {}
         for container in (
@@ -31,8 +36,20 @@ def failure(deployment: Live, workers: Iterable[Live], now_ms: int) -> Verdict |
             *status.get("containerStatuses", ()),
         ):
             if message := _container_failure(container, now_ms):
-                return Verdict(Reason.WORKER_FAILED, f"pod {worker['metadata']['name']}: {message}")
-    return None
+                return f"pod {worker['metadata']['name']}: {message}"
+    return ""
+
+
+def with_upgrade(
+    status: dict[str, Any], up_to_date: DesiredCondition | None, generation: int, now_ms: int
+) -> dict[str, Any]:
+    """Set the UpToDate condition, which a pool has only during an upgrade of its runner."""
+    current = status["conditions"]
+    others = [item for item in current if item["type"] != Condition.UP_TO_DATE]
+    if up_to_date is None:
+        return status | {"conditions": others}
+    (merged, *_) = conditions.merge(current, [up_to_date], generation, now_ms)
+    return status | {"conditions": [*others, merged]}
 
 
 def overdue(deployment: Live, workers: Sequence[Live], cause: str, now_ms: int) -> Verdict | None:
@@ -57,10 +74,7 @@ def _container_failure(container: Live, now_ms: int) -> str:
     ended = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
     is_recent = now_ms - (conditions.parse_ms(ended.get("finishedAt")) or 0) < _RECENT_CRASH_MS
     if ended.get("exitCode") and (is_recent or not container.get("ready")):
-        output = " ".join(ended.get("message", "").split())[-_MAX_OUTPUT:]
-        return f"container {container['name']} {pods.describe_exit(ended)}" + (
-            f": {output}" if output else ""
-        )
+        return pods.describe_crash(container["name"], ended)
     if waiting.get("reason") == "CrashLoopBackOff":
         return f"container {container['name']} keeps exiting; run a command that waits for jobs"
     return ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -28,6 +29,16 @@ def requested_image(workload: Live) -> str:
     return next(
         (str(container["image"]) for container in containers if container["name"] == "broker"), ""
     )
+
+
+def is_same_repository(image: str, other: str) -> bool:
+    """Return whether two images differ at most in their tags and digests."""
+    return _repository(image) == _repository(other)
+
+
+def _repository(image: str) -> str:
+    name, _, _ = image.partition("@")
+    return re.sub(r":[^:/]*$", "", name)
 
 
 def image_generation(deployment: Live | None, image: str) -> int:

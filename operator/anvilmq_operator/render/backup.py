@@ -13,9 +13,10 @@ from anvilmq_operator.render import pod
 
 SECRET: Final = "anvilmq-backup"
 LOCATION: Final = "ANVILMQ_BACKUP_LOCATION"
+ALLOW_EMPTY: Final = "OPTIONAL_ANVILMQ_RESTORE_ALLOW_EMPTY"
+CA_VOLUME: Final = "backup-ca"
 _PATH: Final = "/backups"
 _SOURCE_PATH: Final = "/restore"
-_CA_VOLUME: Final = "backup-ca"
 
 
 def settings(backup: Backup | None) -> dict[str, str]:
@@ -41,13 +42,13 @@ def settings(backup: Backup | None) -> dict[str, str]:
         # safer than running the jobs at once.
         values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.holds else ""
         # An older broker ignores this, and treats "auto" as "latest".
-        values["OPTIONAL_ANVILMQ_RESTORE_ALLOW_EMPTY"] = "1" if backup.is_auto else ""
+        values[ALLOW_EMPTY] = "1" if backup.is_auto else ""
     if backup.s3:
         values |= {"AWS_ENDPOINT_URL": backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}
         # Never fall back to the node's credentials.
         values["AWS_EC2_METADATA_DISABLED"] = "true"
         if backup.s3.ca_secret_ref:
-            values["AWS_CA_BUNDLE"] = f"{pod.secret_path(_CA_VOLUME)}/ca.crt"
+            values["AWS_CA_BUNDLE"] = f"{pod.secret_path(CA_VOLUME)}/ca.crt"
     return {name: value for name, value in values.items() if value}
 
 
@@ -65,7 +66,7 @@ def secret_volumes(backup: Backup | None) -> list[dict[str, Any]]:
     """Return the volume for the S3 server's CA certificate, if there is one. It is optional, like the keys."""
     if backup is None or backup.s3 is None or backup.s3.ca_secret_ref is None:
         return []
-    volume = pod.secret_volume(_CA_VOLUME, backup.s3.ca_secret_ref.name, "ca.crt")
+    volume = pod.secret_volume(CA_VOLUME, backup.s3.ca_secret_ref.name, "ca.crt")
     volume["secret"]["optional"] = True
     return [volume]
 

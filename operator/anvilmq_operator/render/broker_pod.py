@@ -12,6 +12,7 @@ from anvilmq_operator.render import names as n
 
 DRAIN_MARGIN_S: Final = 15
 """Part of the termination grace period that is reserved for the preStop hook and for cleanup after draining."""
+ACCOUNT_HASH: Final = f"{model.GROUP}/service-account-hash"
 DATA_MOUNT: Final = {"name": "data", "mountPath": "/data"}
 TMP_MOUNT: Final = {"name": "tmp", "mountPath": "/tmp"}  # noqa: S108 - a path inside the pod
 TMP_VOLUME: Final = {"name": "tmp", "emptyDir": {"sizeLimit": "256Mi"}}
@@ -56,9 +57,7 @@ def template(
     if annotations := broker.spec.service_account.annotations:
         # Replace the pod when the ServiceAccount's annotations change, because webhooks read them
         # only at its creation.
-        pod.annotate(
-            metadata, f"{model.GROUP}/service-account-hash", parts.fingerprint(annotations)
-        )
+        pod.annotate(metadata, ACCOUNT_HASH, parts.fingerprint(annotations))
     return {"metadata": metadata, "spec": pod.spec(broker, container, volumes)}
 
 

@@ -52,27 +52,28 @@ def _deployment(names: n.Names, broker: EffectiveBroker, generation: int) -> dic
             "strategy": {"type": "RollingUpdate", "rollingUpdate": update},
             "revisionHistoryLimit": 3,
             "selector": {"matchLabels": dict(n.SELECTOR)},
-            "template": _template(names, broker, generation),
+            "template": template(names, broker, generation),
         },
     }
 
 
-def _template(names: n.Names, broker: EffectiveBroker, generation: int) -> dict[str, Any]:
+def template(names: n.Names, broker: EffectiveBroker, generation: int) -> dict[str, Any]:
+    """Render the pod template of the replicas."""
     database = broker.spec.storage.postgres
     assert database is not None
     link = pod.secret_volume("link", n.LINK, *_LINK_FILES.values())
-    template = broker_pod.template(names, broker, link, *postgres.volumes(database))
+    result = broker_pod.template(names, broker, link, *postgres.volumes(database))
     # The Cluster Autoscaler keeps a node that has a pod with an emptyDir volume, unless the pod
     # lists that volume.
-    scratch = [volume["name"] for volume in template["spec"]["volumes"] if "emptyDir" in volume]
-    pod.annotate(template["metadata"], _EVICTABLE_VOLUMES, ",".join(scratch))
-    pod.leave_lost_nodes(template["spec"])
-    (container,) = template["spec"]["containers"]
+    scratch = [volume["name"] for volume in result["spec"]["volumes"] if "emptyDir" in volume]
+    pod.annotate(result["metadata"], _EVICTABLE_VOLUMES, ",".join(scratch))
+    pod.leave_lost_nodes(result["spec"])
+    (container,) = result["spec"]["containers"]
     container["env"] += [*postgres.env(database), *_replica_env(generation)]
     container["ports"].append({"name": "link", "containerPort": n.LINK_PORT, "protocol": "TCP"})
     # Every replica fails this probe during an election, which must not empty the Service.
     container["readinessProbe"] = pod.probe("/readyz", period=2, failures=5)
-    template["spec"]["topologySpreadConstraints"] = [
+    result["spec"]["topologySpreadConstraints"] = [
         {
             "topologyKey": "kubernetes.io/hostname",
             "maxSkew": 1,
@@ -87,8 +88,8 @@ def _template(names: n.Names, broker: EffectiveBroker, generation: int) -> dict[
         "podAffinityTerm": {"topologyKey": "topology.kubernetes.io/zone", **_same_revision()},
     }
     anti_affinity = {"preferredDuringSchedulingIgnoredDuringExecution": [zones]}
-    template["spec"]["affinity"] = {"podAntiAffinity": anti_affinity, **(broker.pod.affinity or {})}
-    return template
+    result["spec"]["affinity"] = {"podAntiAffinity": anti_affinity, **(broker.pod.affinity or {})}
+    return result
 
 
 def _same_revision() -> dict[str, Any]:

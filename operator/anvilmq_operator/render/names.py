@@ -32,6 +32,10 @@ DEFAULT_GATEWAYS: Final = f"{model.GROUP}/default-gateways"
 """Annotation on the headless Service of a Broker that has one gateway while its resources are the defaults."""
 IMAGE: Final = f"{model.GROUP}/image"
 """Annotation on a broker's workload that records the requested image, which a webhook may rewrite in the pod template."""
+DEFAULTS: Final = f"{model.GROUP}/defaults"
+"""Annotation on a broker's workload that records the `brokerDefaults` which its pod was rendered from."""
+SPEC_HASH: Final = f"{model.GROUP}/spec-hash"
+"""Annotation that identifies the spec which the operator last applied to an object."""
 
 SELECTOR: Final = {
     "app.kubernetes.io/name": "anvilmq",

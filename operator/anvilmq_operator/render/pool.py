@@ -50,6 +50,52 @@ class Environment(msgspec.Struct, frozen=True):
     runner: model.RunnerDefaults = model.RunnerDefaults()
 
 
+class RunnerRelease(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The operator's settings that reach a runner's pod."""
+
+    image: str
+    pull_policy: str
+    defaults: model.BrokerDefaults = model.BrokerDefaults()
+    runner: model.RunnerDefaults = model.RunnerDefaults()
+
+    @classmethod
+    def of(
+        cls,
+        image: str,
+        pull_policy: str,
+        defaults: model.BrokerDefaults,
+        runner: model.RunnerDefaults,
+    ) -> RunnerRelease:
+        """Build a release from the operator's settings, without those that a runner's pod ignores."""
+        used = model.BrokerDefaults(
+            image_pull_secrets=defaults.image_pull_secrets,
+            common_labels=defaults.common_labels,
+            pod_template=model.PodTemplate(security_context=defaults.pod_template.security_context),
+        )
+        # The concurrency is a field of the managed pool.
+        placement = msgspec.structs.replace(runner, concurrency=model.RunnerDefaults().concurrency)
+        return cls(image, pull_policy, used, placement)
+
+    def applied_to(self, environment: Environment) -> Environment:
+        """Return an environment that renders a runner of this release."""
+        return msgspec.structs.replace(
+            environment,
+            runner_image=self.image,
+            runner_image_pull_policy=self.pull_policy,
+            defaults=self.defaults,
+            runner=self.runner,
+        )
+
+
+def runner_image(live_deployment: Mapping[str, Any]) -> str | None:
+    """Return the image of a pool's runner, or None if the pool runs the user's own worker."""
+    template = live_deployment["spec"]["template"]
+    if _CONFIG not in (template["metadata"].get("annotations") or {}):
+        return None
+    images = (one["image"] for one in template["spec"]["containers"] if one["name"] == CONTAINER)
+    return next(images, None)
+
+
 def object_name(pool: str) -> str:
     """Return the name of the pool's Deployment, ServiceAccount and RoleBinding."""
     return f"anvilmq-pool-{pool}"
@@ -135,6 +181,9 @@ def _merged_template(pool: Pool, spec: PoolSpec, environment: Environment) -> di
             "spec.podTemplate.spec.serviceAccountName: a runner of pods uses its own "
             "ServiceAccount; set serviceAccountName in the handler's pod instead"
         )
+    # The API server copies the name to this deprecated field, and would restore a removed name from
+    # there. It is added after the hash, because it never changes the pod by itself.
+    template["spec"].setdefault("serviceAccount", template["spec"].get("serviceAccountName", ""))
     return template
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import os
 import signal
 
@@ -38,11 +39,13 @@ class Installation:
     Attributes:
         admin: A client of the broker's public API.
         broker_image: The default image of the next operator that starts.
+        broker_defaults: Its `brokerDefaults`.
     """
 
     def __init__(self, plane, api, namespace, *, neighbours=(), receiver_url=None, has_finalizers=True):
         self.namespace = namespace
         self.broker_image = "campaign.local/broker:1"
+        self.broker_defaults = {}
         self.directory = plane.directory / namespace
         self.directory.mkdir()
         self._namespaces = [namespace, *neighbours]
@@ -126,12 +129,14 @@ class Installation:
 
     async def _start_operator(self):
         account = await self._write_account(chart.NAMESPACE, "anvilmq-operator")
+        (account / "defaults.json").write_text(json.dumps(self.broker_defaults))
         options = {
             "manager": f"{chart.NAMESPACE}/{chart.RELEASE}",
             "service-account": account,
             "http-address": f"127.0.0.1:{self._ports['operator']}",
             "broker-address": self._broker.url,
             "broker-image": self.broker_image,
+            "broker-defaults": account / "defaults.json",
             "runner-image": "campaign.local/operator:1",
             "inline-handlers": 1,
             "resync-seconds": 16,

@@ -368,6 +368,20 @@ async def test_work_with_a_misspelled_template_is_reported_after_the_settling_ti
     assert await team.after(5) == [("daily", "Recovered")]
 
 
+@pytest.mark.parametrize("restarts_operator", [False, True])
+async def test_wait_of_a_long_run_is_timed_from_its_start(team, restarts_operator):
+    steps = [{"name": "load", "job": {"queue": "reports", "name": "load", "delaySeconds": 7_200}}]
+    await apply(team.harness, "FlowTemplate", make_graph(steps))
+    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    assert await team.after(30) == []
+    team.harness.link.is_down = True
+    await poll(team.harness)
+    if restarts_operator:
+        team.restart()
+    assert await team.after(4.9) == []
+    assert await team.after(0.2) == [("run-1", "BrokerNotReady")]
+
+
 async def test_runs_without_a_worker_are_reported_under_whatever_started_them(team):
     await apply(team.harness, "FlowTemplate", make_graph(STEPS))
     await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})

@@ -33,6 +33,20 @@ async def test_image_error_is_reported_without_a_watch_event(harness):
     assert message(harness, "Ready") == "ErrImagePull: not found"
 
 
+KILLED = {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}
+
+
+@pytest.mark.parametrize(
+    "states", [{"state": KILLED}, {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": KILLED}]
+)
+async def test_crash_is_reported_with_its_cause(harness, states):
+    await apply(harness)
+    status = {"containerStatuses": [{"name": "broker", **states}]}
+    harness.api.put("Pod", {"metadata": {"name": "anvilmq-0"}, "status": status})
+    await harness.settle(within_s=5)
+    assert message(harness, "Ready") == "container broker was OOMKilled; raise its memory limit"
+
+
 async def test_connection_error_is_reported_until_it_is_fixed(harness):
     await apply(harness)
     harness.pod_ready()

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import Context, broker_key
-from anvilmq_operator.render.names import IMAGE
+from anvilmq_operator.render.names import DEFAULTS, IMAGE, SPEC_HASH
 from tests.unit.operator_.harness import OperatorHarness, manual_reconciler
 
 OLD = "registry.test/broker:1"
@@ -40,9 +40,18 @@ class Fleet:
 
     def make_released(self, namespace):
         """Remove everything that the operator of version 0.6 did not write."""
+        self.remove_records(namespace)
         del self.workload(namespace)["metadata"]["annotations"][IMAGE]
         status = self.status(namespace)
         status["conditions"] = [item for item in status["conditions"] if item["type"] != "UpToDate"]
+
+    def remove_records(self, *namespaces):
+        """Remove the records that the operator of version 0.7 did not write."""
+        for namespace in namespaces:
+            for name in (DEFAULTS, SPEC_HASH):
+                del self.workload(namespace)["metadata"]["annotations"][name]
+            for name in ("defaults", "schemas"):
+                self.status(namespace).pop(name, None)
 
     async def restart(self, image=None, **settings):
         """Replace the operator with one that remembers nothing."""

@@ -133,7 +133,7 @@ class History:
         is_retry = member.turn is not None and member.turn.phase in (Phase.RESTARTING, Phase.FAILED)
         if decision.image != member.image and self.works(name) and not (member.pinned_image or is_retry):
             self.exposed.add(name)
-        turn = upgrade.after_backup(decision.turn, self.policy, self.now_ms)
+        turn = upgrade.after_backup(decision.turn, self.now_ms)
         self.members[name] = replace(member, image=decision.image, turn=turn)
 
 

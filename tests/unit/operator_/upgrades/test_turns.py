@@ -94,6 +94,17 @@ async def test_broker_whose_volume_was_replaced_does_not_prove_the_image(fleet):
     assert fleet.reason("alpha") == "Pinned"
 
 
+async def test_broker_that_was_restored_does_not_prove_the_image(fleet):
+    await fleet.create("alpha", "beta")
+    await fleet.restart(NEW)
+    await fleet.roll_out("alpha", readyReplicas=0)
+    await fleet.let_time_run_out("alpha")
+    now = conditions.rfc3339(fleet.harness.clock.wall_ms())
+    fleet.status("alpha")["restore"] = {"id": "1", "backup": "a.db", "image": NEW, "phase": "Completed", "time": now}
+    await fleet.roll_out("alpha")
+    assert fleet.reason("beta") == "UpgradeStopped"
+
+
 async def test_failure_causes_one_notice(fleet):
     await fleet.create("alpha")
     await fleet.restart(BAD)
@@ -107,6 +118,7 @@ async def test_failure_causes_one_notice(fleet):
     text = notice_bodies.body(notice_bodies.Notice("alpha", [change], {}), notice_bodies.Format.TEXT)["text"]
     assert text.endswith(
         "Broker `default` has failed its upgrade (UpgradeFailed). "
+        f"The broker did not become ready with {BAD} during its turn, so no other broker is upgraded. "
         "Run `kubectl describe brokers.anvilmq.io default -n alpha`."
     )
     assert notices.change_of(notices.Topic.UPGRADE, subject, notices.Record(**change.updates), situation) is None

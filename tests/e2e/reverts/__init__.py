@@ -1,0 +1,1 @@
+"""A revert restores the original objects, on a real API server without nodes."""

@@ -1,0 +1,197 @@
+"""A change of `brokerDefaults` that restarts brokers reaches them in turns."""
+
+import copy
+
+import msgspec
+import pytest
+
+from anvilmq_operator import model
+from anvilmq_operator.render import names as n
+from tests.unit.operator_.replicas import STORAGE
+from tests.unit.operator_.upgrades.fleet import BAD, NEW, OLD
+
+MISSPELLED = {"podTemplate": {"nodeSelector": {"pool": "misspelled"}}}
+NODES = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": {}}]}}
+SAMPLES = {
+    "imagePullPolicy": {"imagePullPolicy": "Always"},
+    "imagePullSecrets": {"imagePullSecrets": [{"name": "registry"}]},
+    "resources": {"resources": {"limits": {"memory": "1Gi"}}},
+    "tls": {"tls": {"enabled": True}},
+    "commonLabels": {"commonLabels": {"team": "data"}},
+    "serviceAccount": {"serviceAccount": {"annotations": {"role": "backups"}}},
+    "backup": {
+        "backup": {
+            "s3": {"url": "s3://b/all", "region": "eu", "caSecretRef": {"name": "anvilmq-backup-ca"}},
+            "schedule": "@daily",
+            "keep": 3,
+        }
+    },
+    "labels": {"podTemplate": {"labels": {"tier": "jobs"}}},
+    "annotations": {"podTemplate": {"annotations": {"note": "x"}}},
+    "nodeSelector": MISSPELLED,
+    "tolerations": {"podTemplate": {"tolerations": [{"key": "jobs", "operator": "Exists"}]}},
+    "affinity": {"podTemplate": {"affinity": NODES}},
+    "priorityClassName": {"podTemplate": {"priorityClassName": "high"}},
+    "securityContext": {"podTemplate": {"securityContext": {}}},
+    "terminationGracePeriodSeconds": {"podTemplate": {"terminationGracePeriodSeconds": 90}},
+}
+
+
+async def install(fleet, defaults, image=None, **settings):
+    await fleet.restart(image, broker_defaults=msgspec.convert(defaults, model.BrokerDefaults), **settings)
+
+
+def template(fleet, namespace):
+    return copy.deepcopy(fleet.workload(namespace)["spec"]["template"])
+
+
+def objects(fleet, namespace):
+    """Return what a namespace's pods and clients depend on."""
+    return {
+        (kind, name): copy.deepcopy([body.get("spec"), body.get("data"), body["metadata"]["labels"]])
+        for (kind, place, name), body in fleet.api.objects.items()
+        if place == namespace and kind not in ("Broker", "Event")
+    }
+
+
+def misplaced(fleet):
+    return [name for name in fleet.namespaces if "pool" in template(fleet, name)["spec"]["nodeSelector"]]
+
+
+async def fail_turn(fleet, namespace):
+    await fleet.roll_out(namespace, readyReplicas=0)
+    await fleet.let_time_run_out(namespace)
+
+
+@pytest.mark.parametrize("field", SAMPLES)
+@pytest.mark.parametrize("change", ["added", "added after 0.7", "removed after 0.7"])
+async def test_each_default_waits_for_the_turn(fleet, field, change):
+    before, after = ({}, SAMPLES[field]) if change.startswith("added") else (SAMPLES[field], {})
+    await install(fleet, before)
+    await fleet.create("alpha", "beta")
+    if change.endswith("0.7"):
+        fleet.remove_records("alpha", "beta")
+    original = objects(fleet, "beta")
+
+    await install(fleet, after)
+    assert fleet.reason("alpha") == "Upgrading"
+    assert objects(fleet, "beta") == original
+    assert field in fleet.condition("beta")["message"]
+
+    await fleet.roll_out("alpha")
+    assert fleet.reason("beta") == "Upgrading"
+    assert objects(fleet, "beta") != original
+
+
+@pytest.mark.parametrize("spec", [{}, {"storage": STORAGE, "replicas": 2}], ids=["volume", "postgres"])
+async def test_new_operator_restarts_no_broker_for_unchanged_defaults(fleet, spec):
+    defaults = {name: value for sample in SAMPLES.values() for name, value in sample.items()}
+    defaults["podTemplate"] = {
+        name: value for sample in SAMPLES.values() for name, value in sample.get("podTemplate", {}).items()
+    }
+    await install(fleet, defaults)
+    await fleet.create("alpha", **spec)
+    fleet.remove_records("alpha")
+    before = template(fleet, "alpha")
+    await fleet.restart()
+    assert template(fleet, "alpha") == before
+    assert "upgrade" not in fleet.status("alpha")
+
+
+async def test_leftover_selector_of_an_earlier_operator_causes_no_restart_until_the_next_edit(fleet):
+    await fleet.create("alpha", podTemplate={"nodeSelector": {"disk": "fast"}})
+    fleet.remove_records("alpha")
+    fleet.workload("alpha")["spec"]["template"]["spec"]["nodeSelector"]["pool"] = "retired"
+    await fleet.restart()
+    assert misplaced(fleet) == ["alpha"]
+    await fleet.edit("alpha")
+    assert template(fleet, "alpha")["spec"]["nodeSelector"] == {"kubernetes.io/os": "linux"}
+
+
+async def test_bad_default_harms_one_broker_and_its_revert_restarts_no_other(fleet):
+    await fleet.create("alpha", "beta")
+    await fleet.create("pinned", image="registry.test/mine:1")
+    await install(fleet, MISSPELLED)
+    await fail_turn(fleet, "alpha")
+    assert misplaced(fleet) == ["alpha"]
+    assert [fleet.reason(name) for name in fleet.namespaces] == ["UpgradeFailed", "UpgradeStopped", "UpgradeStopped"]
+
+    await install(fleet, {})
+    await fleet.roll_out("alpha")
+    assert misplaced(fleet) == []
+    assert [fleet.reason(name) for name in fleet.namespaces] == ["Current", "Current", "Pinned"]
+    assert [fleet.workload(name)["metadata"]["generation"] for name in fleet.namespaces] == [3, 1, 1]
+
+
+async def test_pinned_broker_takes_a_turn_and_keeps_its_image(fleet):
+    await fleet.create("alpha", "beta", image="registry.test/mine:1")
+    await install(fleet, MISSPELLED, NEW)
+    await fleet.restart()
+    assert misplaced(fleet) == ["alpha"]
+    await fleet.roll_out("alpha")
+    assert misplaced(fleet) == ["alpha", "beta"]
+    assert fleet.having("registry.test/mine:1") == ["alpha", "beta"]
+
+
+async def test_success_proves_only_the_changes_that_the_broker_got(fleet):
+    await fleet.create("alpha", podTemplate={"nodeSelector": {}})
+    await fleet.create("beta", "gamma")
+    await fleet.create("pinned", image=OLD)
+    await install(fleet, MISSPELLED, NEW)
+    assert fleet.having(NEW) == ["beta"]
+
+    await fleet.edit("beta", podTemplate={"nodeSelector": {}})
+    await fleet.roll_out("beta")
+    assert misplaced(fleet) == ["gamma"]
+
+
+async def test_unrelated_change_does_not_lift_the_stop(fleet):
+    await fleet.create("alpha", "beta")
+    await install(fleet, MISSPELLED)
+    await fail_turn(fleet, "alpha")
+    await install(fleet, MISSPELLED | {"networkPolicy": {"enabled": True}})
+    assert fleet.reason("beta") == "UpgradeStopped"
+    assert ("NetworkPolicy", "beta", n.NAME) in fleet.api.objects
+
+
+async def test_waiting_broker_gets_its_own_edits_without_the_new_defaults(fleet):
+    await fleet.create("alpha", "beta")
+    await install(fleet, MISSPELLED)
+    await fleet.edit("beta", image=NEW, podTemplate={"priorityClassName": "high"})
+    assert fleet.image("beta") == NEW
+    assert template(fleet, "beta")["spec"]["priorityClassName"] == "high"
+    assert misplaced(fleet) == ["alpha"]
+
+
+async def test_waiting_broker_keeps_its_defaults_without_its_statefulset(fleet):
+    await fleet.create("alpha", "beta")
+    await install(fleet, MISSPELLED)
+    fleet.api.drop("StatefulSet", n.NAME, "beta")
+    await fleet.restart()
+    assert misplaced(fleet) == ["alpha"]
+
+
+async def test_limit_of_zero_changes_every_broker_at_once(fleet):
+    await fleet.create("alpha", "beta")
+    await install(fleet, MISSPELLED, max_concurrent_upgrades=0)
+    assert misplaced(fleet) == ["alpha", "beta"]
+
+
+async def test_new_broker_avoids_the_changes_that_have_failed(fleet):
+    await fleet.create("alpha", "beta")
+    await install(fleet, MISSPELLED, BAD)
+    await fail_turn(fleet, "alpha")
+    await fleet.create("gamma")
+    await fleet.restart()
+    assert fleet.image("gamma") == OLD
+    assert misplaced(fleet) == ["alpha"]
+    assert fleet.reason("gamma") == "UpgradeStopped"
+
+
+async def test_new_broker_does_not_get_an_image_that_another_namespace_chose(fleet):
+    await fleet.create("alpha", image="registry.test/mine:1")
+    await fleet.restart(BAD)
+    await fleet.edit("alpha")
+    await fail_turn(fleet, "alpha")
+    await fleet.create("beta")
+    assert fleet.image("beta") == BAD
