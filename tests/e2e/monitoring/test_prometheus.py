@@ -38,7 +38,7 @@ POSTGRES_ONLY = {
     "anvilmq_database_available",
     "anvilmq_postgres_oldest_snapshot_age_transactions",
 }
-RELOADED_FILES_ONLY = {"anvilmq_file_reload_failed"}
+RELOADED_FILES_ONLY = {"anvilmq_file_reload_failed", "anvilmq_certificate_expiring"}
 """The tests in tests/e2e/failover check these metrics."""
 RELAYS_ONLY = {"anvilmq_outbox_rows", "anvilmq_outbox_oldest_row_age_seconds"}
 """tests/e2e/processes/test_outbox_relay.py checks these metrics."""
