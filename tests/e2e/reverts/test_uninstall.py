@@ -1,6 +1,5 @@
 """The manual's commands for the objects that remain after `helm uninstall`."""
 
-import os
 import re
 
 import pytest
@@ -27,7 +26,7 @@ def test_leftovers_can_be_deleted_or_adopted_by_another_release(tmp_path):
         namespace = control_plane.NAMESPACE
 
         def shell(script):
-            run("sh", "-ec", f"cd {ROOT}\n{script}", env=os.environ | {"KUBECONFIG": str(plane.kubeconfig)})
+            run("sh", "-ec", f"cd {ROOT}\nexport KUBECONFIG={plane.kubeconfig}\n{script}")
 
         first = f"{chart.RELEASE} --namespace={chart.NAMESPACE}"
         shell(f"helm template {first} charts/anvilmq | kubectl delete --namespace={chart.NAMESPACE} -f -")
