@@ -34,7 +34,7 @@ from anvilmq_cli.queues import commands as queues
 from anvilmq_cli.queues import groups
 from anvilmq_cli.queues import removal as queue_removal
 from anvilmq_cli.registration import HELP_OPTION, Command, register, shared_options, with_signature
-from anvilmq_cli.schedules import backfill
+from anvilmq_cli.schedules import backfill, history
 from anvilmq_cli.schedules import commands as schedules
 from anvilmq_cli.workers import celery_worker, outbox, runners
 from anvilmq_cli.workers import commands as workers
@@ -235,6 +235,7 @@ def _schedules() -> typer.Typer:
     group = _group("Manage recurring jobs.")
     register(group, "list", schedules.list_schedules)
     register(group, "get", schedules.get_schedule)
+    register(group, "history", history.history)
     register(group, "preview", schedules.preview)
     register(group, "run", schedules.run)
     register(group, "backfill", backfill.backfill)

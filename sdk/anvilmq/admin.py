@@ -441,6 +441,16 @@ class Admin:
         """
         return await self._call(scheduler.PreviewScheduleResponse, request, timeout_s)
 
+    async def list_ticks(
+        self, request: scheduler.ListTicksRequest, *, timeout_s: float | None = None
+    ) -> scheduler.ListTicksResponse:
+        """Return a page of the records of a scheduler's ticks, newest first.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+        """
+        return await self._call(scheduler.ListTicksResponse, request, timeout_s)
+
     # Flows and templates
 
     async def upsert_flow_template(

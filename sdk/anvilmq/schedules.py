@@ -21,9 +21,10 @@ from anvilmq.admin import BULK_S, CALL_S
 from anvilmq.durations import Duration
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
-from anvilmq.tooling import backfilling, proto_values
+from anvilmq.tooling import backfilling, proto_values, tick_history
 from anvilmq.tooling.backfilling import BackfillRun as BackfillRun  # noqa: PLC0414
 from anvilmq.tooling.paging import all_pages
+from anvilmq.tooling.tick_history import Tick as Tick  # noqa: PLC0414
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest, WaitJobResponse
@@ -33,6 +34,7 @@ CatchUp = Literal["latest", "none", "all"]
 UpsertOutcome = Literal["created", "updated", "unchanged", "stale_generation", "unspecified"]
 
 _PAGE_SIZE: Final = 1_000
+_MAX_HISTORY: Final = 100_000
 _OUTAGE_S: Final = 60.0
 """How long a backfill keeps retrying a request."""
 
@@ -83,6 +85,8 @@ class ScheduleOptions(TimingOptions, total=False):
         description: A description of up to 1 KiB.
         parameters: Values for the parameters of a stored template. They can contain placeholders
             such as `$(run.date)`.
+        history: For a flow or a template, how many completed and how many failed runs to keep
+            whole, such as `(10, 30)`. It replaces the retention of their queues.
         dry_run: Validate and return the scheduler without storing it.
     """
 
@@ -95,6 +99,7 @@ class ScheduleOptions(TimingOptions, total=False):
     suspended: bool | None
     description: str | None
     parameters: Mapping[str, Any] | None
+    history: tuple[int, int] | None
     dry_run: bool
 
 
@@ -126,6 +131,18 @@ class BackfillOptions(TypedDict, total=False):
     run_key: str | None
     on_finish: Callable[[BackfillRun], object] | None
     dry_run: bool
+
+
+class TickOptions(TypedDict, total=False):
+    """Options for `Anvil.ticks`.
+
+    Attributes:
+        outcomes: List only the ticks with these outcomes, such as `["failed", "missed"]`.
+        limit: The most records to return. Defaults to 1,000.
+    """
+
+    outcomes: Collection[str]
+    limit: int
 
 
 class Owner(msgspec.Struct, frozen=True):
@@ -238,7 +255,8 @@ async def upsert(
         return await _upsert(client, name, build_spec(spec, options), dry_run=dry_run)
     # Check the scheduler with only one job first, so that a rejected call does not replace the
     # stored flow.
-    trial = build_spec(replace(spec, children={}), options)
+    trial = build_spec(replace(spec, children={}), {**options, "history": None})
+    _to_history(options.get("history"))
     trial.job.queue = trial.job.queue or await flow_templates.find_queue(client, root)
     checked = await _upsert(client, name, trial, dry_run=True)
     changed = await scheduled_flows.store(client, name, root, dry_run=dry_run)
@@ -327,7 +345,8 @@ async def backfill(
         fetch_preview, scheduler.spec.schedule, start, end, client.clock.now_ms()
     )
     if options.get("dry_run"):
-        return planned
+        list_ticks = partial(client.call, pb.ListTicksResponse)
+        return await backfilling.with_outcomes(list_ticks, name, planned)
     # Fail before the first run if the broker is too old to trigger a run for a chosen tick.
     await features.check(
         client.transport(), pb.TriggerSchedulerRequest(tick_at_ms=client.clock.now_ms()), CALL_S
@@ -336,6 +355,43 @@ async def backfill(
     wait_for_run = partial(_wait, client)
     on_finish = options.get("on_finish") or (lambda _: None)
     return await runner.run(planned, start_run, wait_for_run, on_finish)
+
+
+async def ticks(
+    client: Client, name: str, start: date | None, end: date | None, options: TickOptions
+) -> list[Tick]:
+    """Fetch a scheduler's latest ticks in a range."""
+    _check_known(options, TickOptions)
+    outcomes = tick_history.to_outcomes(_to_names("outcomes", options.get("outcomes", ())))
+    try:
+        limit = option_values.at_least_one(options.get("limit", _PAGE_SIZE))
+    except (TypeError, ValueError) as error:
+        raise option_values.option_error("limit", error) from error
+    from_ms, to_ms = await _to_period(client, name, start, end)
+    request = pb.ListTicksRequest(name=name, from_at_ms=from_ms, to_at_ms=to_ms, outcomes=outcomes)
+    records = []
+    async for tick in tick_history.fetch(partial(client.call, pb.ListTicksResponse), request):
+        records.append(tick)
+        if len(records) == limit:
+            break
+    return records
+
+
+async def _to_period(
+    client: Client, name: str, start: date | None, end: date | None
+) -> tuple[int, int]:
+    """Convert a range in a scheduler's time zone to Unix milliseconds."""
+    for option, value in (("start", start), ("end", end)):
+        if value is not None:
+            _check_date(option, value)
+    response = await client.call(pb.GetSchedulerResponse, pb.GetSchedulerRequest(name=name))
+    return tick_history.to_period(start, end, response.scheduler.spec.schedule.time_zone)
+
+
+def _to_names(option: str, names: Collection[str]) -> list[str]:
+    if isinstance(names, str):
+        raise TypeError(f"{option} must be a list, such as [{names!r}]")
+    return list(names)
 
 
 def _check_date(option: str, value: object) -> None:
@@ -371,16 +427,35 @@ def build_spec(spec: Spec[Any] | str, options: ScheduleOptions) -> pb.SchedulerS
         message.flow.parameters_json = (
             msgspec.json.encode(dict(parameters)).decode() if parameters else ""
         )
+        if (history := _to_history(options.get("history"))) is not None:
+            message.flow.history.CopyFrom(history)
     elif not isinstance(spec, Spec):
         raise not_a_spec_error(spec, "schedule requires a Spec")
     elif parameters is not None:
         raise TypeError("parameters apply only to a template. Put the values in the job's payload.")
+    elif options.get("history") is not None:
+        raise TypeError("history applies only to a flow. For a job, set its retention instead.")
     else:
         spec.require_single("schedule")
         message.job.CopyFrom(spec.wire)
     message.schedule.CopyFrom(build_schedule(options))
     _write(message, options, _SPEC_FIELDS)
     return message
+
+
+def _to_history(counts: tuple[int, int] | None) -> pb.RunHistory | None:
+    match counts:
+        case None:
+            return None
+        case (int(completed), int(failed)):
+            if not (0 <= completed <= _MAX_HISTORY and 0 <= failed <= _MAX_HISTORY):
+                raise ValueError(
+                    f"history must have numbers from 0 to {_MAX_HISTORY}, got {counts}"
+                )
+            return pb.RunHistory(completed=completed, failed=failed)
+    raise TypeError(
+        f"history must be the numbers of completed and failed runs, such as (10, 30), got {counts!r}"
+    )
 
 
 def build_schedule(options: TimingOptions) -> pb.Schedule:

@@ -109,6 +109,7 @@ def builders(specs, world):
         "DeleteScheduler": lambda: {"name": pick(*KEYS)},
         "SetSchedulerSuspended": lambda: {"name": pick(*KEYS), **flags("suspended")},
         "TriggerScheduler": lambda: {"name": pick(*KEYS), "tick_at_ms": pick(0, 0, specs.clock.wall_ms() - 9_000)},
+        "ListTicks": lambda: {"name": pick(*KEYS), "day_count": pick(0, 400)},
         "PreviewSchedule": lambda: {"schedule": {"every_ms": 1_000}},
         **dict.fromkeys(("GetQueue", "ResetQueue", "PauseQueue", "ResumeQueue", "GetQueueMetrics"), queue),
         **dict.fromkeys(("GetQueueDemand", "ListGroups", "ListReceipts"), queue),

@@ -34,6 +34,7 @@ def _run(start: Start, channel: ControlChannel) -> int:
         limits=Limits(
             max_queue_jobs=settings.max_queue_jobs,
             max_events=settings.max_events,
+            max_tick_history=settings.max_tick_history,
             max_flow_depth=settings.max_flow_depth,
             max_flow_nodes=settings.max_flow_nodes,
             max_payload_bytes=settings.max_payload_bytes,

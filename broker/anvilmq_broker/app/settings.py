@@ -119,6 +119,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     max_payload_bytes: int
     max_queue_jobs: int
     max_events: int
+    max_tick_history: int
     reflection: bool
     allow_filesystem: str
     startup_check: str
@@ -415,6 +416,13 @@ TABLE: Final = (
         "1000000",
         "Maximum number of events to store, so that clients can catch up after they disconnect or fall "
         "behind. Events also expire after 24 hours.",
+    ),
+    _setting(
+        "max_tick_history",
+        integer(0, 1 << 52),
+        "500000",
+        "Maximum number of records and daily counts that all schedulers together keep for ticks "
+        "older than eight days. The longest histories shrink first.",
     ),
     _setting(
         "reflection",

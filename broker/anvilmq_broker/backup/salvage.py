@@ -27,6 +27,7 @@ from anvilmq_broker.store.db.libsql import damaged_log, maintenance, volume
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.db.sqlite.tables import SqliteTables
+from anvilmq_broker.store.handlers.common import tick_outcomes
 from anvilmq_broker.store.handlers.graphs import progress
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.rows import bookkeeping
@@ -56,12 +57,14 @@ CONSEQUENCES: Final = {
     "schedulers scheduler_specs templates": "Some schedulers or templates may be missing. Apply them again.",
     "receipts dedup producers ticks triggers": "Some keys may be forgotten, so a repeated request can add a second job.",
     "attempts job_logs job_progress events removed_jobs": "Some history, logs, progress or events may be missing.",
+    "tick_runs tick_days kept_runs": "The history of some schedulers may be incomplete.",
     "pending_steps template_revisions": "If you have pinned runs, or a large flow was being changed, check that they finish.",
 }
 """The tables whose damage costs no job, and the warning that it gives."""
 EXEMPT: Final = {
     "jobs job_bodies": "Each job has a row in both, so either one shows what the other has lost.",
     "counts group_counts engine": "They are recomputed from the jobs.",
+    "tick_histories": "A restore recomputes it.",
     "restart_graces": "A restore clears it.",
     "meta": "It holds only markers, and a restore sets the ones that it needs.",
 }
@@ -325,6 +328,7 @@ def _repair_groups(db: SqliteDatabase, now_ms: int, rng: protocol.RandomSource) 
     batch = store.begin(opening.now_ms)
     for queue in opening.queues:
         gate.recompute_all(batch, batch.get_or_create_queue(queue))
+    tick_outcomes.after_restore(batch)
     # A lost run must pass its slot on.
     batch.staged.ended_watches |= {number for (number,) in db.execute(_LOST_WATCHES)}
     progress.advance(batch)

@@ -25,6 +25,7 @@ from anvilmq_broker.domain.messages import (
     schedulers,
     storage,
     templates,
+    tick_history,
     workers,
 )
 
@@ -148,6 +149,7 @@ Query = (
     | storage.StorageQuery
     | schedulers.GetScheduler
     | schedulers.ListSchedulers
+    | tick_history.ListTicks
     | owners.ListDefinitions
     | FlowQuery
     | approvals.ListApprovals
@@ -173,6 +175,7 @@ QueryResult = (
     | common.Done
     | schedulers.SchedulerFound
     | schedulers.SchedulerPage
+    | tick_history.TickPage
     | owners.DefinitionPage
     | flows.FlowFound
     | flows.FlowsFound

@@ -243,7 +243,7 @@ class Engine:
         return with_zero_series(
             self._file_tasks.snapshot()
             + self._store.metrics()
-            + scheduler_metrics.snapshot(self._store)
+            + scheduler_metrics.snapshot(self._store, self._clock.wall_ms())
             + self._telemetry.snapshot(
                 self._store.counts(),
                 ages,

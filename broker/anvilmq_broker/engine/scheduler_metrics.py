@@ -13,7 +13,7 @@ MAX_APPROVALS: Final = 1_000
 MAX_WAITING_RUNS: Final = 10_000
 
 
-def snapshot(store: Store) -> Snapshot:
+def snapshot(store: Store, now_ms: int = 0) -> Snapshot:
     """Return gauges for a bounded number of schedulers, blocked jobs, approvals and waiting runs."""
     successes = Gauge(
         "anvilmq_scheduler_last_success_timestamp_seconds",
@@ -30,7 +30,7 @@ def snapshot(store: Store) -> Snapshot:
         "Unix time from which the scheduler is overdue unless a run succeeds. Reported for the 500 oldest schedulers.",
         "scheduler",
     )
-    for name, success_ms, count, overdue_ms in store.scheduler_results(MAX_SCHEDULERS):
+    for name, success_ms, count, overdue_ms in store.scheduler_results(MAX_SCHEDULERS, now_ms):
         successes.set(success_ms / 1000, (name,))
         failures.set(count, (name,))
         if overdue_ms:

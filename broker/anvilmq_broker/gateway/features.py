@@ -63,5 +63,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "retry_plans",
     "stopped_handlers",
     "safe_retries",
+    "tick_history",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

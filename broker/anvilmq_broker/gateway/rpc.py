@@ -39,6 +39,7 @@ from anvilmq_broker.gateway.services import (
     storage,
     system,
     templates,
+    tick_history,
     workers,
 )
 from anvilmq_broker.gateway.streams.adds import AddStream
@@ -127,6 +128,7 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.SchedulerService/DeleteScheduler": schedulers.delete_scheduler,
     "/anvilmq.v1.SchedulerService/SetSchedulerSuspended": schedulers.set_scheduler_suspended,
     "/anvilmq.v1.SchedulerService/TriggerScheduler": schedulers.trigger_scheduler,
+    "/anvilmq.v1.SchedulerService/ListTicks": tick_history.list_ticks,
     "/anvilmq.v1.SchedulerService/PreviewSchedule": schedulers.preview_schedule,
     "/anvilmq.v1.SystemService/GetServerInfo": system.get_server_info,
     "/anvilmq.v1.SystemService/GetStorageInfo": storage.get_storage_info,

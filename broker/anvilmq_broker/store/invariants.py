@@ -40,6 +40,9 @@ def recount(db: Database) -> None:
     db.run("recount_clear_groups")
     db.run("recount_groups")
     db.run("recount_members")
+    db.run("recount_clear_histories")
+    db.run("recount_histories")
+    db.run("recount_history_totals")
 
 
 def wrong_hints(db: Database, queues: Iterable[Queue]) -> list[str]:

@@ -552,7 +552,7 @@ class Store(Protocol):
     def waiting_run_counts(self, limit: int) -> dict[str, int]:
         """Count up to `limit` runs that are waiting for a slot, by template."""
 
-    def scheduler_results(self, limit: int) -> list[tuple[str, int, int, int]]:
+    def scheduler_results(self, limit: int, now_ms: int = 0) -> list[tuple[str, int, int, int]]:
         """Return the name, last success time, consecutive failures and overdue time of the oldest schedulers."""
 
     def defined_job_names(self, limit: int) -> list[tuple[str, str]]:

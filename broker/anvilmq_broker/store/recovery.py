@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.errors import StartupError
+from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import invariants, protocol, retention_timers, schema
 from anvilmq_broker.store.cache import Cache, Queue, Running
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
-from anvilmq_broker.store.rows import bookkeeping, queue_rows, transfer_marker
+from anvilmq_broker.store.rows import bookkeeping, queue_rows, scheduler_rows, transfer_marker
 from anvilmq_broker.store.schema import counter_of
 
 
@@ -50,12 +52,17 @@ def recover(
         restore_held_at_ms=cache.restore_held_at_ms,
         restart_graces_ms=dict(db.run("all_restart_graces")),
         ticks=[
-            protocol.Ticks(
-                uid, due_ms, protocol.scheduler_status(due_ms, bool(suspended), problem or "")
-            )
-            for uid, due_ms, suspended, problem in db.run("all_due")
+            _timer(due_ms, scheduler_rows.to_stored(tuple(row)).definition)
+            for due_ms, *row in db.run("all_due")
         ],
     )
+
+
+def _timer(due_ms: int | None, definition: Scheduler) -> protocol.Ticks:
+    """Return a scheduler's timer. It is due at once if new time zone data has moved the next tick."""
+    status = protocol.scheduler_status(due_ms, definition.suspended, definition.problem_reason)
+    has_moved = scheduler.realigned(definition) is not definition
+    return protocol.Ticks(definition.uid, 0 if has_moved else due_ms, status)
 
 
 def _load_cache(db: Database, engine_row: Row) -> Cache:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.queues.limits import Limits
+from anvilmq_broker.domain.schedules import tick_records
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import schema
 from anvilmq_broker.store.cache import Cache, Staged
@@ -23,10 +25,10 @@ _KEPT_MS: Final = (
 """The retention period to add to each timestamp that `oldest_kept` returns."""
 
 
-def next_due(cache: Cache, db: Database, max_events: int) -> int | None:
+def next_due(cache: Cache, db: Database, limits: Limits) -> int | None:
     """Implement `protocol.Store.prune_at_ms`."""
     *oldest, first_event = db.run("oldest_kept")[0]
-    if first_event is not None and first_event < cache.next_event - max_events:
+    if first_event is not None and first_event < cache.next_event - limits.max_events:
         return 0
     deadlines = [at + kept for at, kept in zip(oldest, _KEPT_MS, strict=True) if at is not None]
     deadlines += [
@@ -34,7 +36,20 @@ def next_due(cache: Cache, db: Database, max_events: int) -> int | None:
     ]
     if (at_ms := cache.retained.next_ms()) is not None:
         deadlines.append(int(at_ms))
-    return min(deadlines, default=None)
+    return min(deadlines + _history_deadlines(db, limits), default=None)
+
+
+def _history_deadlines(db: Database, limits: Limits) -> list[int]:
+    """Return the times at which the histories of schedulers need pruning."""
+    [(recent_day, old_day, old_rows, deleted_scheduler)] = db.run("history_deadlines")
+    if deleted_scheduler is not None or (old_rows or 0) > limits.max_tick_history:
+        return [0]
+    deadlines = []
+    if recent_day is not None:
+        deadlines.append((recent_day + 1) * tick_records.DAY_MS + retention.TICKS_MS)
+    if old_day is not None:
+        deadlines.append((old_day + 1 + retention.TICK_DAYS_KEPT) * tick_records.DAY_MS)
+    return deadlines
 
 
 def restore(cache: Cache, db: Database) -> None:

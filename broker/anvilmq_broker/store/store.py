@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.jobs import GetJob
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.queues import QueueControls
 from anvilmq_broker.domain.messages.storage import RestoreOrigin
-from anvilmq_broker.domain.queues import throttling
+from anvilmq_broker.domain.queues import retention, throttling
 from anvilmq_broker.domain.queues.groups import GroupState
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
@@ -24,6 +24,7 @@ from anvilmq_broker.store import invariants, protocol, ready_queue, recovery, re
 from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.handlers.common import tick_outcomes
 from anvilmq_broker.store.handlers.schedulers import definitions
 from anvilmq_broker.store.queries import (
     approval_queries,
@@ -94,6 +95,7 @@ class SqlStore:
         batch = self.begin(max(now_ms, opening.now_ms))
         batch.apply([Reap(abandoned=active)], protocol.no_slot)
         definitions.skip_past_ticks(batch)
+        tick_outcomes.after_restore(batch)
         # Make the next engine choose a new ID, so that this copy is not mistaken for the original.
         batch.db.run("clear_store_id")
         batch.db.run("delete_all_restart_graces")
@@ -180,8 +182,9 @@ class SqlStore:
     def waiting_run_counts(self, limit: int) -> dict[str, int]:
         return Counter(name for (name,) in self._require_open().run("slot_waiter_templates", limit))
 
-    def scheduler_results(self, limit: int) -> list[tuple[str, int, int, int]]:
-        return list(self._require_open().run("oldest_scheduler_results", limit))
+    def scheduler_results(self, limit: int, now_ms: int = 0) -> list[tuple[str, int, int, int]]:
+        ended_before = now_ms - retention.ENDED_SCHEDULER_MS
+        return list(self._require_open().run("oldest_scheduler_results", ended_before, limit))
 
     def defined_job_names(self, limit: int) -> list[tuple[str, str]]:
         return defined_names.job_names(self._require_open(), limit)
@@ -231,7 +234,7 @@ class SqlStore:
         return {queue: wait.age_ms for queue, wait in waits.items()}
 
     def prune_at_ms(self) -> int | None:
-        return retention_timers.next_due(self.cache, self._require_open(), self.limits.max_events)
+        return retention_timers.next_due(self.cache, self._require_open(), self.limits)
 
     def should_free_space(self) -> bool:
         db = self._require_open()

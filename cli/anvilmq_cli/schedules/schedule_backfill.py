@@ -30,6 +30,7 @@ _COLUMNS: Final = (
     Column[BackfillRun]("RUN", lambda run: run.id),
     Column[BackfillRun]("STATE", lambda run: run.state),
 )
+_OUTCOME_COLUMN: Final = Column[BackfillRun]("EARLIER OUTCOME", lambda run: run.earlier_outcome)
 
 
 async def run(
@@ -65,8 +66,11 @@ async def run(
             raise exits.CommandExit(
                 exits.FAILED, f"error: {name} has no scheduled times in this range{hint}"
             )
-        _announce_or_confirm(cli, name, runs, dry_run=dry_run, ask=ask)
-        if not dry_run:
+        previewed = await backfilling.with_outcomes(admin.list_ticks, name, runs)
+        _announce_or_confirm(cli, name, previewed, dry_run=dry_run, ask=ask)
+        if dry_run:
+            runs = previewed
+        else:
             runs = await _execute(cli, admin, backfill, runs)
     _print_runs(cli, runs)
     if not dry_run:
@@ -81,6 +85,8 @@ def _announce_or_confirm(
     first_time = runs[0].tick_at.isoformat()
     last_time = runs[-1].tick_at.isoformat()
     scope = f"{_count(runs)} of {name} from {first_time} to {last_time}"
+    if completed := sum(run.earlier_outcome == "completed" for run in runs):
+        scope += f", although {completed} of these times already completed"
     if dry_run:
         cli.terminal.note(f"would start {scope}")
     elif not ask:
@@ -130,7 +136,9 @@ async def _execute(
 def _print_runs(cli: Cli, runs: list[BackfillRun]) -> None:
     output_format = cli.printer.format
     if output_format.is_table:
-        tables.print_table(cli.terminal, _COLUMNS, runs)
+        has_history = any(run.earlier_outcome != "unknown" for run in runs)
+        columns = (*_COLUMNS, _OUTCOME_COLUMN) if has_history else _COLUMNS
+        tables.print_table(cli.terminal, columns, runs)
     elif output_format is Format.NAME:
         for run in runs:
             cli.terminal.out(run.id or run.tick_at.isoformat())
@@ -159,6 +167,7 @@ def _as_json(run: BackfillRun) -> dict[str, object]:
         "state": run.state,
         "existing": run.existing,
         "message": run.message,
+        "earlierOutcome": run.earlier_outcome,
     }
 
 

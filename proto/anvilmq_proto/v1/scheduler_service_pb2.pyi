@@ -22,6 +22,25 @@ class CatchUpPolicy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CATCH_UP_POLICY_LATEST: _ClassVar[CatchUpPolicy]
     CATCH_UP_POLICY_NONE: _ClassVar[CatchUpPolicy]
     CATCH_UP_POLICY_ALL: _ClassVar[CatchUpPolicy]
+
+class TickOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    TICK_OUTCOME_UNSPECIFIED: _ClassVar[TickOutcome]
+    TICK_OUTCOME_UNFINISHED: _ClassVar[TickOutcome]
+    TICK_OUTCOME_COMPLETED: _ClassVar[TickOutcome]
+    TICK_OUTCOME_FAILED: _ClassVar[TickOutcome]
+    TICK_OUTCOME_CANCELLED: _ClassVar[TickOutcome]
+    TICK_OUTCOME_SKIPPED: _ClassVar[TickOutcome]
+    TICK_OUTCOME_MISSED: _ClassVar[TickOutcome]
+    TICK_OUTCOME_UNKNOWN: _ClassVar[TickOutcome]
+
+class TickSource(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    TICK_SOURCE_UNSPECIFIED: _ClassVar[TickSource]
+    TICK_SOURCE_SCHEDULE: _ClassVar[TickSource]
+    TICK_SOURCE_BACKFILL: _ClassVar[TickSource]
+    TICK_SOURCE_RETRY: _ClassVar[TickSource]
+    TICK_SOURCE_REPAIR: _ClassVar[TickSource]
 CONCURRENCY_POLICY_UNSPECIFIED: ConcurrencyPolicy
 CONCURRENCY_POLICY_ALLOW: ConcurrencyPolicy
 CONCURRENCY_POLICY_FORBID: ConcurrencyPolicy
@@ -31,6 +50,19 @@ CATCH_UP_POLICY_UNSPECIFIED: CatchUpPolicy
 CATCH_UP_POLICY_LATEST: CatchUpPolicy
 CATCH_UP_POLICY_NONE: CatchUpPolicy
 CATCH_UP_POLICY_ALL: CatchUpPolicy
+TICK_OUTCOME_UNSPECIFIED: TickOutcome
+TICK_OUTCOME_UNFINISHED: TickOutcome
+TICK_OUTCOME_COMPLETED: TickOutcome
+TICK_OUTCOME_FAILED: TickOutcome
+TICK_OUTCOME_CANCELLED: TickOutcome
+TICK_OUTCOME_SKIPPED: TickOutcome
+TICK_OUTCOME_MISSED: TickOutcome
+TICK_OUTCOME_UNKNOWN: TickOutcome
+TICK_SOURCE_UNSPECIFIED: TickSource
+TICK_SOURCE_SCHEDULE: TickSource
+TICK_SOURCE_BACKFILL: TickSource
+TICK_SOURCE_RETRY: TickSource
+TICK_SOURCE_REPAIR: TickSource
 
 class Schedule(_message.Message):
     __slots__ = ("cron", "every_ms", "offset_ms", "time_zone", "start_at_ms", "end_at_ms", "limit", "jitter_ms")
@@ -284,3 +316,77 @@ class PreviewScheduleResponse(_message.Message):
     description: str
     warnings: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, ticks: _Optional[_Iterable[_Union[SchedulePreviewTick, _Mapping]]] = ..., description: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Tick(_message.Message):
+    __slots__ = ("at_ms", "last_at_ms", "count", "outcome", "run_id", "source", "started_at_ms", "finished_at_ms", "failed_step", "message", "restored")
+    AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_STEP_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
+    at_ms: int
+    last_at_ms: int
+    count: int
+    outcome: TickOutcome
+    run_id: str
+    source: TickSource
+    started_at_ms: int
+    finished_at_ms: int
+    failed_step: str
+    message: str
+    restored: bool
+    def __init__(self, at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., count: _Optional[int] = ..., outcome: _Optional[_Union[TickOutcome, str]] = ..., run_id: _Optional[str] = ..., source: _Optional[_Union[TickSource, str]] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., failed_step: _Optional[str] = ..., message: _Optional[str] = ..., restored: bool = ...) -> None: ...
+
+class TickDay(_message.Message):
+    __slots__ = ("date", "unfinished", "completed", "failed", "cancelled", "skipped", "missed")
+    DATE_FIELD_NUMBER: _ClassVar[int]
+    UNFINISHED_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    CANCELLED_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    MISSED_FIELD_NUMBER: _ClassVar[int]
+    date: str
+    unfinished: int
+    completed: int
+    failed: int
+    cancelled: int
+    skipped: int
+    missed: int
+    def __init__(self, date: _Optional[str] = ..., unfinished: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ...) -> None: ...
+
+class ListTicksRequest(_message.Message):
+    __slots__ = ("name", "from_at_ms", "to_at_ms", "outcomes", "page_size", "page_token", "day_count")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    FROM_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    TO_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    OUTCOMES_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    DAY_COUNT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    from_at_ms: int
+    to_at_ms: int
+    outcomes: _containers.RepeatedScalarFieldContainer[TickOutcome]
+    page_size: int
+    page_token: str
+    day_count: int
+    def __init__(self, name: _Optional[str] = ..., from_at_ms: _Optional[int] = ..., to_at_ms: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[TickOutcome, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., day_count: _Optional[int] = ...) -> None: ...
+
+class ListTicksResponse(_message.Message):
+    __slots__ = ("ticks", "next_page_token", "days", "time_zone")
+    TICKS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    DAYS_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    ticks: _containers.RepeatedCompositeFieldContainer[Tick]
+    next_page_token: str
+    days: _containers.RepeatedCompositeFieldContainer[TickDay]
+    time_zone: str
+    def __init__(self, ticks: _Optional[_Iterable[_Union[Tick, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., days: _Optional[_Iterable[_Union[TickDay, _Mapping]]] = ..., time_zone: _Optional[str] = ...) -> None: ...

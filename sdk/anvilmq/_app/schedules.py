@@ -22,6 +22,8 @@ from anvilmq.schedules import (
     ScheduleOptions,
     SchedulePreview,
     Scheduler,
+    Tick,
+    TickOptions,
 )
 from anvilmq_proto.v1 import types_pb2
 
@@ -192,6 +194,46 @@ class ScheduleCalls(AppConnection):
         """Blocking version of `backfill`, for code that is not running in an event loop."""
         forbid_on_loop("backfill")
         return self.client.run(schedules.backfill, name, start, end, options).result()
+
+    async def ticks(
+        self,
+        name: str,
+        start: date | None = None,
+        end: date | None = None,
+        **options: Unpack[TickOptions],
+    ) -> list[Tick]:
+        """Return the history of a scheduler: what became of each scheduled time.
+
+        The history outlives the runs, and includes their retries and backfills. Nothing is known
+        about a time that is not listed.
+
+        Args:
+            name: The scheduler name.
+            start: The start of the range. A date or a naive datetime is in the schedule's time
+                zone.
+            end: The end of the range, which is excluded.
+            **options: Which ticks to list, such as `outcomes=["failed"]`. See `TickOptions`.
+
+        Returns:
+            The ticks, newest first.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+            Unimplemented: The broker is too old to keep a history.
+            ValueError: The range or an option is invalid.
+        """
+        return await self.client.run(schedules.ticks, name, start, end, options)
+
+    def ticks_sync(
+        self,
+        name: str,
+        start: date | None = None,
+        end: date | None = None,
+        **options: Unpack[TickOptions],
+    ) -> list[Tick]:
+        """Blocking version of `ticks`, for code that is not running in an event loop."""
+        forbid_on_loop("ticks")
+        return self.client.run(schedules.ticks, name, start, end, options).result()
 
     async def preview(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
         """Compute the next fire times of a schedule without storing it.

@@ -67,6 +67,7 @@ _FIELDS_OF_FEATURE: Final = {
     "stopped_handlers": "Settlement.timed_out",
     "strict_rate_limits": "RateLimit.strict",
     "template_versions": "FlowTemplate.version RunFlowTemplateRequest.version",
+    "tick_history": "ListTicksRequest.name",
     "worker_settings": "ClaimJobsRequest.lease_ms ClaimJobsRequest.max_stalled RateLimitForRequest.reset_worker_limits",
 }
 FEATURE_OF_FIELD: Final = {
@@ -87,6 +88,7 @@ _DESCRIPTIONS: Final = {
         ("anvilmq.v1.PlanRetryRequest.flow", "anvilmq.v1.PlanRetryRequest.job"),
         "a dry run of a retry",
     ),
+    "anvilmq.v1.ListTicksRequest.name": "a schedule's history",
     "message_id": "sending a message",
     "result_json": "a graph's own result",
     "all": "a list of conditions",

@@ -1,20 +1,23 @@
 """Lists and runs a scheduler's past ticks, for `Anvil.backfill` and `anvilmq schedule backfill`.
 
-The broker keeps no record of a backfill. Each run key is derived from its tick, so repeating a
+The broker knows only the runs of a backfill. Each run key is derived from its tick, so repeating a
 backfill finds the runs that already exist.
 """
 
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left, bisect_right
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from datetime import UTC, date, datetime
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values, run_times, time_text
+from anvilmq.tooling import proto_values, run_times, tick_history, time_text
 from anvilmq.tooling.run_times import InvalidOption as InvalidOption  # noqa: PLC0414
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
@@ -40,6 +43,7 @@ class BackfillRun(msgspec.Struct, frozen=True):
             its result could be read, and "planned" in a dry run.
         existing: Whether an earlier backfill had already started this run.
         message: Why the run failed or was cancelled.
+        earlier_outcome: In a dry run, what became of this tick so far, as in `Tick.outcome`.
     """
 
     tick_at: datetime
@@ -47,6 +51,7 @@ class BackfillRun(msgspec.Struct, frozen=True):
     state: str = "planned"
     existing: bool = False
     message: str = ""
+    earlier_outcome: str = "unknown"
 
 
 async def plan(
@@ -87,6 +92,25 @@ async def plan(
         if len(ticks) < _PREVIEW_PAGE_SIZE:
             return runs
         request.after_at_ms = ticks[-1].at_ms
+
+
+async def with_outcomes(
+    list_ticks: tick_history.ListTicks, name: str, runs: list[BackfillRun]
+) -> list[BackfillRun]:
+    """Add the recorded outcome of each planned run's tick, if the broker keeps a history."""
+    if not runs:
+        return runs
+    times = [run.tick_at.timestamp() for run in runs]
+    request = pb.ListTicksRequest(
+        name=name, from_at_ms=round(times[0] * 1_000), to_at_ms=round(times[-1] * 1_000) + 1
+    )
+    annotated = list(runs)
+    with suppress(errors.Unimplemented):
+        async for tick in tick_history.fetch(list_ticks, request):
+            first = bisect_left(times, tick.tick_at.timestamp())
+            for index in range(first, bisect_right(times, tick.last_tick_at.timestamp())):
+                annotated[index] = replace(runs[index], earlier_outcome=tick.outcome)
+    return annotated
 
 
 def local_time(tick: pb.SchedulePreviewTick) -> datetime:

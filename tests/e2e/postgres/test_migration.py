@@ -20,7 +20,13 @@ from anvilmq_broker.domain.messages.attempts import LogLine, Report
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.maintenance import StoreRestartGraces
-from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FireDue, TriggerScheduler, UpsertScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FireDue,
+    FlowTarget,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.messages.templates import GetTemplate, RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.libsql.database import FileDatabase
@@ -105,7 +111,17 @@ def stores(tmp_path, url):
     return Stores(tmp_path / "data", url)
 
 
+def keep_scheduled_run(driver, name):
+    """Complete a run and a backfill of a scheduled flow."""
+    driver.send(UpsertTemplate(name, TemplateSpec(flat(node("root", queue=name)))))
+    driver.send(UpsertScheduler(name, spec(cron="@manual", job=None, flow=FlowTarget(name))))
+    for tick_at_ms in (0, driver.now_ms - 1_000):
+        driver.send(TriggerScheduler(name, tick_at_ms=tick_at_ms))
+        driver.settle(complete(driver.start(name)))
+
+
 def use_every_feature(store, name):
+    keep_scheduled_run(store, f"kept-{name}")
     store.send(configure(name, group_concurrency=2))
     jobs = [new_job(name, "中\t\\N", key=f"k{n}", data=bytes(range(256)) * 1000 * n) for n in range(4)]
     jobs[3] = replace(jobs[3], deduplication=Deduplication("d"))

@@ -113,7 +113,7 @@ def ticks(store, queue, size, kind):
     store.clock.advance(1_000)
     yield "first tick", 8, fire
     store.clock.advance(1_000)
-    yield "overlapping tick", 16 if concurrency == "replace" else 9, fire
+    yield "overlapping tick", 18 if concurrency == "replace" else 9, fire
 
 
 @pytest.mark.parametrize(

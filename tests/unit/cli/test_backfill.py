@@ -111,3 +111,21 @@ def test_older_broker_is_not_sent_a_tick_that_it_would_ignore(shell, broker, mon
     result = shell.run(f"{COMMAND} --yes")
     assert (result.code, broker.jobs()) == (4, [])
     assert "backfill needs a newer broker" in result.err
+
+
+@rule("6.15")
+def test_history_and_a_later_preview_show_the_outcomes(shell, broker, complete):
+    broker.before("WaitJob", complete, lambda: broker.fail(broker.claim("q")), complete)
+    shell.run(f"{COMMAND} --yes")
+    header, *rows = shell.run("schedule history nightly").lines
+    assert header == "TICK OUTCOME BY DURATION RUN DETAILS"
+    assert [row.split()[:3] for row in rows] == [
+        [TICKS[2], "completed", "backfill"],
+        [TICKS[1], "failed", "backfill"],
+        [TICKS[0], "completed", "backfill"],
+    ]
+    assert shell.run("schedule history nightly --outcome failed,missed -o name").lines == [TICKS[1]]
+    assert shell.run("schedule history nightly --outcome broken").code == 2
+    preview = shell.run(f"{COMMAND} --dry-run")
+    assert [row.split()[-1] for row in preview.lines[1:]] == ["completed", "failed", "completed"]
+    assert "2 of these times already completed" in preview.err

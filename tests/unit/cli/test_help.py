@@ -53,7 +53,7 @@ def test_command_list():
         "group list", "group get", "group set", "group pause", "group resume", "group limit-for",
         "worker run", "worker celery", "worker exec", "worker http", "worker list", "worker drain", "outbox relay",
         "schedule list", "schedule get", "schedule preview", "schedule run", "schedule suspend", "schedule resume",
-        "schedule rm", "schedule apply", "schedule lint", "schedule backfill",
+        "schedule rm", "schedule apply", "schedule lint", "schedule backfill", "schedule history",
         "receipt list", "receipt get", "receipt release", "receipt rm",
         "flow add", "flow run", "flow list", "flow get", "flow tree", "flow steps", "flow watch", "flow approve",
         "flow approvals", "flow logs",

@@ -115,6 +115,7 @@ IN_QUEUE_Q: dict[str, Message] = {
     "SchedulerService/ListSchedulers": scheduler_service_pb2.ListSchedulersRequest(queue="q"),
     "SchedulerService/DeleteScheduler": scheduler_service_pb2.DeleteSchedulerRequest(name="nightly"),
     "SchedulerService/SetSchedulerSuspended": scheduler_service_pb2.SetSchedulerSuspendedRequest(name="nightly"),
+    "SchedulerService/ListTicks": scheduler_service_pb2.ListTicksRequest(name="nightly"),
     "SchedulerService/TriggerScheduler": scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"),
 }
 """A request on queue q for each implemented RPC that involves a queue."""

@@ -8,7 +8,9 @@ from anvilmq_proto.v1.types_pb2 import JOB_STATE_WAITING
 from tests.support.rules import rule
 
 
-@pytest.mark.parametrize("rpc", ["GetScheduler", "DeleteScheduler", "SetSchedulerSuspended", "TriggerScheduler"])
+@pytest.mark.parametrize(
+    "rpc", ["GetScheduler", "ListTicks", "DeleteScheduler", "SetSchedulerSuspended", "TriggerScheduler"]
+)
 @rule("6.9")
 async def test_scheduler_stays_private_after_its_template_is_deleted(a, b, rpc):
     await b.schedule_flow("report")

@@ -9,6 +9,7 @@ COLD: Final = {
     "all_queues",
     "all_restart_graces",
     "delete_all_restart_graces",
+    "flag_restored_ticks",
     "parked_jobs",
     "rewind_waits",
     "templates_mentioning",

@@ -30,6 +30,8 @@ INVARIANT_VIOLATIONS: Final = {
         UPDATE jobs SET group_id = 'g', order_key = 1, ready_at = NULL, ready_seq = NULL WHERE state = 1;
         INSERT INTO groups (queue_id, group_id, members) SELECT 1, 'g', count(*) FROM jobs WHERE state = 1""",
     "derived_counts_differ": "INSERT INTO counts VALUES (99 * 16 + 1, 5)",
+    "derived_history_sizes": "UPDATE ticks SET is_old = 1",
+    "derived_tick_open_runs": "UPDATE ticks SET open_runs = 5",
     "derived_pending_differs": "UPDATE jobs SET pending = 1 WHERE state = 3",
     "derived_pinned_without_parent": "UPDATE jobs SET pinned = 1 WHERE state = 1",
     "derived_held_by_ended_child": """INSERT INTO edges (parent_id, child_id, key, policy)

@@ -53,6 +53,7 @@ from anvilmq_broker.domain.messages.templates import (
     TemplateSpec,
     UpsertTemplate,
 )
+from anvilmq_broker.domain.messages.tick_history import ListTicks
 from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State
@@ -83,7 +84,7 @@ FILL: Final = (
     """INSERT INTO producers (producer_id, seq, answer, used_at)
     SELECT 'p' || id, 1, x'', :t + iif(id < 40, 0, 9000000000) FROM jobs WHERE id % 10 = 0""",
     "UPDATE jobs SET scheduler_id = 1, scheduler = 'allow', tick_ms = id WHERE state = 5",
-    "INSERT INTO ticks SELECT 1, id, iif(id < 40, 0, :t + 9000000000), id FROM jobs",
+    "INSERT INTO ticks (scheduler_id, tick_ms, fired_at, job_id) SELECT 1, id, iif(id < 40, 0, :t + 9000000000), -id FROM jobs",
     "INSERT INTO triggers SELECT 1, 'k' || id, id, created_ms, iif(id < 40, 0, :t + 9000000000), 0 FROM jobs",
     "INSERT INTO counts (id, jobs) SELECT queue_id * 16 + state, count(*) FROM jobs GROUP BY queue_id, state",
     "UPDATE queues SET max_completed = (SELECT count(*) + 10 FROM jobs WHERE state = 5)",
@@ -93,6 +94,10 @@ FILL: Final = (
 
 def workload(store: StoreDriver) -> Iterator[str]:
     """Perform every kind of operation, yielding a label after each."""
+    # FILL's ticks are for the first scheduler below. Startup took them for those of a deleted one.
+    store.store.database.begin()
+    store.store.database.run("delete_history", 1)
+    store.store.database.commit()
     post = new_job("post")
     store.add(*(new_job() for _ in range(10)), post, new_job(delay_ms=50), new_job(lifo=True), new_job(priority=5))
     yield "add plain jobs"
@@ -470,7 +475,7 @@ def scheduler_workload(store: StoreDriver) -> Iterator[str]:
     store.send(SuspendScheduler("allow", True))
     store.send(SuspendScheduler("allow", False))
     store.send(ReanchorSchedulers())
-    store.send(DeleteScheduler("allow"))
+    store.send(DeleteScheduler("forbid", owner))
     yield "release, suspend, reanchor, delete"
     store.send(UpsertScheduler("failing", SchedulerSpec(every_ms=HOUR, job=new_job("failing"))))
     for tick_at_ms in (0, store.now_ms - HOUR):
@@ -478,6 +483,35 @@ def scheduler_workload(store: StoreDriver) -> Iterator[str]:
         store.settle(fail(store.start("failing"), non_retryable=True))
     store.send(DeleteScheduler("failing"))
     yield "count the failures of a run and a backfill"
+    yield from history_workload(store)
+
+
+def history_workload(store: StoreDriver) -> Iterator[str]:
+    store.send(UpsertTemplate("kept", TemplateSpec(flat(node("root", queue="kept")))))
+    spec = SchedulerSpec(every_ms=HOUR, concurrency_policy=2, flow=FlowTarget("kept"))
+    uid = store.send(UpsertScheduler("kept", spec)).scheduler.uid
+    store.clock.advance(5 * HOUR)
+    store.send(FireDue([uid], store.now_ms))
+    delivery = store.start("kept")
+    store.settle(fail(delivery, non_retryable=True))
+    store.send(RetryJob(JobRef(delivery.number, delivery.created_ms)))
+    store.settle(complete(store.start("kept")))
+    store.query(ListTicks("kept", day_count=5))
+    yield "record missed ticks, a failure and its retry"
+    database = store.store.database
+    database.begin()
+    database.run_each("jobs_of_kept_runs", [delivery.number])
+    database.run_each("failed_children_of_runs", [delivery.number])
+    database.run_each("release_kept_runs", [delivery.number])
+    database.run_each("oldest_kept_ticks", [99], 5)
+    database.run("longest_histories", 5)
+    database.run("oldest_tick_days", 99, 5)
+    database.run("delete_history", 99)
+    for statement in ("age_tick_days", "delete_tick_days", "delete_tick_runs", "delete_ticks"):
+        database.run_rows(statement, [(99, 1)])
+    database.commit()
+    store.send(DeleteScheduler("kept"))
+    yield "prune a history"
 
 
 def queries(job: JobRef) -> Iterator[Query]:

@@ -23,6 +23,7 @@ class Limits(msgspec.Struct, frozen=True):
         max_payload_bytes: Maximum size of a payload rendered from a template.
         max_events: Maximum number of events to keep. A commit's events are removed together once
             its first is over the limit.
+        max_tick_history: Maximum number of old records and daily counts of ticks (rule 6.15).
     """
 
     max_queue_jobs: int = 0
@@ -30,6 +31,7 @@ class Limits(msgspec.Struct, frozen=True):
     max_flow_nodes: int = 1_000
     max_payload_bytes: int = 1 << 20
     max_events: int = 1_000_000
+    max_tick_history: int = 500_000
 
 
 NONE: Final = Limits()

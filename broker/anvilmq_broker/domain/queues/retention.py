@@ -16,6 +16,16 @@ PRODUCER_IDLE_MS: Final = 10 * _MINUTE
 EVENTS_MAX_AGE_MS: Final = _DAY
 TICKS_MS: Final = 8 * _DAY
 """How long a tick is remembered after both its scheduled and actual time, so that it cannot fire twice (rule 6.2)."""
+OLD_TICKS_KEPT: Final = 1_000
+"""How many records of ticks each scheduler keeps beyond TICKS_MS (rule 6.15)."""
+TICK_DAYS_KEPT: Final = 400
+"""For how many days the daily counts of ticks are kept."""
+RUNS_KEPT: Final = 3
+"""How many completed flows, and how many failed ones, a scheduler keeps by default (rule 6.14)."""
+MAX_JOBS_OF_KEPT_RUNS: Final = 100_000
+"""The total size of those flows in a broker."""
+ENDED_SCHEDULER_MS: Final = 7 * _DAY
+"""How long a scheduler that has ended still counts as failing or overdue (rule 6.10)."""
 TRIGGERS_MS: Final = _DAY
 """How long a manual trigger's `run_key` is remembered."""
 FOREVER_MS: Final = 1 << 52

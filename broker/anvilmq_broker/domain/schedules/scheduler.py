@@ -17,12 +17,13 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
-from anvilmq_broker.domain.schedules import schedule
+from anvilmq_broker.domain.schedules import localtime, schedule
 from anvilmq_broker.domain.state import CatchUp
 
 MAX_LIVE_RUNS: Final = 1_000
 """Maximum ticks that a scheduler fires per loop iteration, excluding catch-up. The rest fire in later iterations."""
 _JUST_DUE_MS: Final = 1_000
+_MAX_ZONE_SHIFT_MS: Final = 86_400_000
 _MAX_CACHED_TIMINGS: Final = 16_384
 _MAX_CACHED_RESULTS: Final = 4
 _SCHEDULE_PROBLEMS: Final = ("SCHEDULE_INVALID", "TIME_ZONE_UNKNOWN")
@@ -63,11 +64,12 @@ class Plan(msgspec.Struct, frozen=True):
     """The ticks to fire now, oldest first, and the scheduler advanced past them.
 
     The counters in `after` do not include these ticks yet. Record each one with `fired` or
-    `skipped`.
+    `skipped`. `missed` has the start and end of the period whose ticks were missed, if any.
     """
 
     ticks: list[int]
     after: Scheduler
+    missed: tuple[int, int] | None = None
 
 
 def timing(spec: SchedulerSpec) -> schedule.Schedule:
@@ -177,6 +179,8 @@ def plan(scheduler: Scheduler, now_ms: int, serving_since_ms: int) -> Plan:
     """
     if scheduler.next_tick_ms is None or scheduler.suspended:
         return Plan([], _try_recover(scheduler, now_ms))
+    scheduler = realigned(scheduler)
+    assert scheduler.next_tick_ms is not None
     try:
         return _plan(
             scheduler,
@@ -187,6 +191,31 @@ def plan(scheduler: Scheduler, now_ms: int, serving_since_ms: int) -> Plan:
         )
     except schedule.Invalid as error:
         return Plan([], _stopped(scheduler, error))
+
+
+def realigned(scheduler: Scheduler) -> Scheduler:
+    """Move the next tick earlier if new time zone data has done so, or return `scheduler` (rule 6.4).
+
+    The nearest tick stands for the stored one. A farther one may already have run under the old
+    data. A tick that has moved later needs no change, because `plan` finds it after the stored one.
+    """
+    stored_ms = scheduler.next_tick_ms
+    if stored_ms is None or scheduler.spec.time_zone in ("", localtime.DEFAULT_ZONE):
+        return scheduler
+    after_ms = max(
+        stored_ms - _MAX_ZONE_SHIFT_MS, scheduler.last_tick_ms or 0, scheduler.spec.start_at_ms - 1
+    )
+    try:
+        timing = _cached_timing(scheduler.spec)
+        if timing.last_until(stored_ms, stored_ms - 1) is not None:
+            return scheduler
+        earlier = timing.last_until(stored_ms, after_ms)
+        later = _next_after(timing, stored_ms)
+    except schedule.Invalid:
+        return scheduler
+    if earlier is None or (later is not None and later - stored_ms < stored_ms - earlier):
+        return scheduler
+    return replace(scheduler, next_tick_ms=earlier)
 
 
 def fired(scheduler: Scheduler, tick_ms: int, run: JobRef) -> Scheduler:
@@ -255,7 +284,10 @@ def _plan(
             if ticks:
                 last_handled = ticks[-1]
     updated = replace(scheduler, missed_count=scheduler.missed_count + missed)
-    return Plan(ticks, _with_next_tick(updated, last_handled))
+    # Both the catch-up policy and the deadline drop the earliest ticks.
+    missed_until_ms = ticks[0] - 1 if ticks else last_handled
+    period = (first_ms, missed_until_ms) if missed else None
+    return Plan(ticks, _with_next_tick(updated, last_handled), period)
 
 
 def _last_due(

@@ -160,6 +160,7 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "DeleteScheduler": Rule(ADMIN, QueueCheck.STORED, override=_OWNED),
         "SetSchedulerSuspended": Rule(ADMIN, QueueCheck.STORED),
         "TriggerScheduler": Rule(ADD, QueueCheck.STORED),
+        "ListTicks": Rule(READ, QueueCheck.STORED),
         "PreviewSchedule": Rule(READ, QueueCheck.ANYWHERE),
     },
     "EventService": {

@@ -18,6 +18,7 @@ from anvilmq_broker.domain.messages.receipts import GetReceipt, ListReceipts
 from anvilmq_broker.domain.messages.schedulers import GetScheduler, ListSchedulers
 from anvilmq_broker.domain.messages.storage import GetStorageInfo
 from anvilmq_broker.domain.messages.templates import GetTemplate, ListTemplates
+from anvilmq_broker.domain.messages.tick_history import ListTicks
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries import (
@@ -34,6 +35,7 @@ from anvilmq_broker.store.queries import (
     scheduler_queries,
     storage_queries,
     template_queries,
+    tick_queries,
 )
 
 
@@ -64,6 +66,8 @@ def execute(cache: Cache, db: Database, query: Query, now_ms: int) -> QueryResul
             return scheduler_queries.get_scheduler(cache, db, query, now_ms)
         case ListSchedulers():
             return scheduler_queries.list_schedulers(db, query, now_ms)
+        case ListTicks():
+            return tick_queries.list_ticks(db, query, now_ms)
         case ListDefinitions():
             return scheduler_queries.list_definitions(cache, db, query, now_ms)
         case GetDemand():

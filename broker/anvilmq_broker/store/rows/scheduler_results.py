@@ -8,6 +8,7 @@ from typing import Final
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job
 from anvilmq_broker.domain.messages.owners import FailedRuns, RunHealth
+from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.db.protocol import Database
 
@@ -16,12 +17,15 @@ _MAX_NODES: Final = 200
 _MAX_MESSAGE: Final = 256
 
 
-def record(db: Database, finished: list[Job]) -> None:
+def record(db: Database, finished: list[Job], repeated: set[int], now_ms: int) -> None:
     """Update each scheduler's last result, last success and count of consecutive failures.
 
     `finished` must be in the order in which the jobs finished. Only a scheduler's single jobs and
-    the roots of its flows count as runs, so other jobs are ignored.
+    the roots of its flows count as runs, so other jobs are ignored. `repeated` has the numbers of
+    the runs that retry or repair a tick, which cannot replace the result of a newer one.
     """
+    schedulers = {job.origin.number for job in finished if job.origin and job.number in repeated}
+    newest_ticks = dict(db.run_each("get_result_ticks", sorted(schedulers))) if schedulers else {}
     # By scheduler number: the last state, its message, the time of the last success, and the
     # failures since then.
     results: dict[int, tuple[int, str, int, int]] = {}
@@ -30,11 +34,15 @@ def record(db: Database, finished: list[Job]) -> None:
         # a flow.
         if job.origin is None or job.level > 1:
             continue
+        newest_tick = newest_ticks.get(job.origin.number, 0)
+        if job.number in repeated and job.origin.tick_ms < newest_tick <= now_ms:
+            continue
         is_replaced = job.finish_reason == FinishReason.REPLACED
         is_unstarted_single_job = not job.starts and job.level == 0
         if is_replaced and is_unstarted_single_job:
             continue  # The later run does the same work, so nothing has gone wrong.
         message = job.finish_message or ("a later run replaced it" if is_replaced else "")
+        newest_ticks[job.origin.number] = max(newest_tick, job.origin.tick_ms)
         _, _, success_ms, failures = results.get(job.origin.number, (0, "", 0, 0))
         if job.state is State.COMPLETED:
             success_ms = job.finished_at_ms
@@ -43,10 +51,9 @@ def record(db: Database, finished: list[Job]) -> None:
             failures += 1
         results[job.origin.number] = (int(job.state), message[:_MAX_MESSAGE], success_ms, failures)
     if results:
-        db.run_rows(
-            "record_scheduler_results", [(number, *result) for number, result in results.items()]
-        )
-        _count_failures(db, finished)
+        rows = [(number, *result, newest_ticks[number]) for number, result in results.items()]
+        db.run_rows("record_scheduler_results", rows, now_ms)
+    _count_failures(db, finished)
 
 
 def _count_failures(db: Database, finished: list[Job]) -> None:
@@ -102,7 +109,7 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
         if queue is not None:
             waiting[name].add(queue)
     health = {}
-    for row in db.run_rows("get_scheduler_results", rows):
+    for row in db.run_rows("get_scheduler_results", rows, now_ms - retention.ENDED_SCHEDULER_MS):
         name, result, message, success_ms, consecutive_failures, overdue_ms, *counters = row
         health[name] = RunHealth(
             result,

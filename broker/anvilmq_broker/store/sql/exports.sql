@@ -27,8 +27,26 @@ SELECT producer_id, seq, answer, used_at FROM producers ORDER BY producer_id;
 SELECT first, at_ms, body FROM events ORDER BY first;
 
 -- name: export_ticks
--- Export the records of scheduled times that have fired.
-SELECT scheduler_id, tick_ms, fired_at, job_id FROM ticks ORDER BY scheduler_id, tick_ms;
+-- Export the records of ticks.
+SELECT TICK_COLUMNS FROM ticks AS t ORDER BY t.scheduler_id, t.tick_ms;
+
+-- name: export_tick_runs
+-- Export the links from backfills and repairs to their ticks.
+SELECT job_id, scheduler_id, tick_ms, source FROM tick_runs ORDER BY job_id;
+
+-- name: export_tick_days
+-- Export the daily counts of ticks.
+SELECT scheduler_id, day, unfinished, completed, failed, cancelled, skipped, missed, is_old FROM tick_days
+ORDER BY scheduler_id, day;
+
+-- name: export_tick_histories
+-- Export the sizes of the histories that are not empty.
+SELECT scheduler_id, old_records, old_rows, kept_jobs FROM tick_histories WHERE old_rows + kept_jobs <> 0
+ORDER BY scheduler_id;
+
+-- name: export_kept_runs
+-- Export the runs that schedulers keep.
+SELECT flow_id, scheduler_id, state, job_count FROM kept_runs ORDER BY flow_id;
 
 -- name: export_triggers
 -- Export the records of manually triggered scheduler runs.

@@ -72,6 +72,7 @@ WITH RECURSIVE in_slots (id) AS (
 SELECT count(*) FROM jobs
 WHERE pinned = 1 AND (state < COMPLETED OR NOT (
     IS_NEEDED OR id IN (SELECT id FROM in_slots) OR coalesce(graph_completed_at, 0) > 0
+    OR (graph_completed_at IS NOT NULL AND flow_id IN (SELECT flow_id FROM kept_runs))
     OR (graph_completed_at IS NOT NULL AND flow_id IN (
         SELECT r.flow_id FROM jobs AS r WHERE IS_GRAPH_ROOT AND r.state <> COMPLETED
     ))
@@ -81,3 +82,20 @@ WHERE pinned = 1 AND (state < COMPLETED OR NOT (
 -- Count finished children that still block a parent, except for failures under BLOCK_PARENT.
 SELECT count(*) FROM edges INNER JOIN jobs AS c ON c.id = edges.child_id
 WHERE edges.held = 1 AND (c.state = COMPLETED OR (c.state > COMPLETED AND edges.policy <> BLOCK_PARENT));
+
+-- name: derived_tick_open_runs
+-- Count the records whose number of unfinished runs is wrong.
+SELECT count(*) FROM ticks AS t
+WHERE t.open_runs <> (SELECT count(*) FROM jobs AS j WHERE j.id = t.job_id AND j.state + 0 < COMPLETED) + (
+    SELECT count(*) FROM tick_runs AS l CROSS JOIN jobs AS j ON j.id = l.job_id
+    WHERE l.scheduler_id = t.scheduler_id AND l.tick_ms = t.tick_ms AND j.state + 0 < COMPLETED
+);
+
+-- name: derived_history_sizes
+-- Return 1 if the total sizes of the histories differ from their rows.
+SELECT CASE WHEN
+    (SELECT count(*) FROM ticks WHERE is_old = 1) + (SELECT count(*) FROM tick_days WHERE is_old = 1)
+        = coalesce((SELECT old_rows FROM tick_histories WHERE scheduler_id = 0), 0)
+    AND (SELECT coalesce(sum(job_count), 0) FROM kept_runs)
+        = coalesce((SELECT kept_jobs FROM tick_histories WHERE scheduler_id = 0), 0)
+THEN 0 ELSE 1 END;

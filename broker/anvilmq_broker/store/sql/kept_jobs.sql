@@ -15,10 +15,11 @@ RETURNING queue_id, state, prune_at;
 
 -- name: release_kept_jobs_of_graphs
 -- Unpin the jobs that were waiting for a root to complete, in the flows of those of these jobs that are such roots.
+-- The root of a tree counts too, because its scheduler may have kept its jobs.
 -- `coalesce` keeps PostgreSQL from finding a root through the partial index `jobs_flow`.
 -- each: id int
 UPDATE jobs SET UNPINNED WHERE flow_id IN (
-    SELECT coalesce(r.flow_id, r.id) FROM rows CROSS JOIN jobs AS r ON r.id = :id WHERE IS_GRAPH_ROOT
+    SELECT coalesce(r.flow_id, r.id) FROM rows CROSS JOIN jobs AS r ON r.id = :id WHERE IS_GRAPH_ROOT OR r.level = 1
 ) AND flow_id IS NOT NULL AND graph_completed_at + 0 = 0
 RETURNING queue_id, state, prune_at;
 

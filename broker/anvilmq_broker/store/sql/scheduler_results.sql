@@ -1,12 +1,20 @@
 -- name: record_scheduler_results
 -- Record finished runs. If one of them succeeded, the failure count restarts from the failures that followed it.
--- rows: id int, result small, message text, success_ms int, failures int
+-- A tick in the future is forgotten, because the clock has been set back.
+-- params: now_ms int
+-- rows: id int, result small, message text, success_ms int, failures int, tick_ms int
 UPDATE schedulers SET
+    result_tick_ms = CASE WHEN result_tick_ms > :now_ms THEN :tick_ms ELSE greatest(result_tick_ms, :tick_ms) END,
     last_result = :result, last_message = :message,
     last_success_ms = CASE WHEN :success_ms > 0 THEN :success_ms ELSE last_success_ms END,
     expected_tick = CASE WHEN :success_ms > 0 THEN next_tick ELSE expected_tick END,
     consecutive_failures = CASE WHEN :success_ms > 0 THEN 0 ELSE consecutive_failures END + :failures
 FROM rows WHERE schedulers.id = :id;
+
+-- name: get_result_ticks
+-- Get the newest tick that has given each of these schedulers a result.
+-- each: id int
+SELECT s.id, s.result_tick_ms FROM rows CROSS JOIN schedulers AS s ON s.id = :id;
 
 -- name: count_scheduler_failures
 -- Count failed runs, and record the latest of them.
@@ -24,17 +32,21 @@ FROM rows WHERE schedulers.name = :name;
 
 -- name: get_scheduler_results
 -- Get the results of these schedulers' runs.
+-- params: ended_before int
 -- rows: name text
-SELECT s.name, s.last_result, s.last_message, s.last_success_ms, s.consecutive_failures,
-    coalesce(s.expected_tick + s.overdue_after_ms, 0),
+SELECT s.name, s.last_result, s.last_message, s.last_success_ms,
+    CASE WHEN ENDED_AT < :ended_before THEN 0 ELSE s.consecutive_failures END,
+    CASE WHEN ENDED_AT < :ended_before THEN 0 ELSE coalesce(s.expected_tick + s.overdue_after_ms, 0) END,
     s.failed_count, s.failed_job_id, s.failed_ms, s.backfill_failed_count, s.backfill_failed_job_id, s.backfill_failed_ms
 FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
 
 -- name: oldest_scheduler_results
 -- Get the results of the schedulers that were created first.
--- params: page small
-SELECT name, last_success_ms, consecutive_failures, coalesce(expected_tick + overdue_after_ms, 0)
-FROM schedulers WHERE id > 0 ORDER BY id LIMIT :page;
+-- params: ended_before int, page small
+SELECT s.name, s.last_success_ms,
+    CASE WHEN ENDED_AT < :ended_before THEN 0 ELSE s.consecutive_failures END,
+    CASE WHEN ENDED_AT < :ended_before THEN 0 ELSE coalesce(s.expected_tick + s.overdue_after_ms, 0) END
+FROM schedulers AS s WHERE s.id > 0 ORDER BY s.id LIMIT :page;
 
 -- name: last_run_waiting_queues
 -- Find the queues in which each scheduler's last run has a due job. A flow's nodes have consecutive IDs.

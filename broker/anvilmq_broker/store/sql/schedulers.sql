@@ -19,8 +19,9 @@ FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.uid > :after ORDER BY s.uid LIMIT :page;
 
 -- name: all_due
--- Load every scheduler's timer at startup.
-SELECT uid, due_ms, suspended, problem_reason FROM schedulers ORDER BY id;
+-- Load every scheduler at startup, each after its timer.
+SELECT s.due_ms, SCHEDULER_COLUMNS
+FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id ORDER BY s.id;
 
 -- name: insert_scheduler
 -- Create a scheduler. `save_schedulers` then fills in its state.
@@ -71,22 +72,9 @@ FROM schedulers AS s CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.queue = :queue AND s.queue IS NOT NULL AND c.owner IS NOT NULL ORDER BY s.name LIMIT 1;
 
 -- name: delete_scheduler
--- Delete a scheduler. Its jobs remain, and its ticks and triggers expire later.
+-- Delete a scheduler. Its jobs remain, and pruning removes its ticks and triggers later.
 -- params: id int
 DELETE FROM schedulers WHERE id = :id;
-
--- name: fired_ticks
--- Find which of these ticks have already fired.
--- rows: scheduler_id int, tick_ms int
-SELECT t.scheduler_id, t.tick_ms FROM rows CROSS JOIN ticks AS t
-WHERE t.scheduler_id = :scheduler_id AND t.tick_ms = :tick_ms;
-
--- name: insert_ticks
--- Record fired ticks. The primary key prevents a tick from firing twice.
--- params: fired_at int
--- rows: scheduler_id int, tick_ms int, job_id int
-INSERT INTO ticks (scheduler_id, tick_ms, fired_at, job_id) SELECT :scheduler_id, :tick_ms, :fired_at, :job_id
-FROM rows WHERE true;
 
 -- name: open_runs
 -- List the unfinished jobs of these schedulers. The last column is 1 for one that runs after its run is cancelled.
@@ -149,16 +137,6 @@ SELECT job_id FROM ticks WHERE scheduler_id = :scheduler_id ORDER BY tick_ms DES
 -- params: scheduler_id int, page small
 SELECT job_id FROM triggers WHERE scheduler_id = :scheduler_id ORDER BY run_key DESC LIMIT :page;
 
--- name: old_ticks
--- List tick records that are old enough to delete.
--- params: before int, page small
-SELECT scheduler_id, tick_ms FROM ticks WHERE fired_at < :before AND tick_ms < :before ORDER BY fired_at LIMIT :page;
-
--- name: delete_ticks
--- Delete tick records.
--- rows: scheduler_id int, tick_ms int
-DELETE FROM ticks WHERE (scheduler_id, tick_ms) IN (SELECT :scheduler_id, :tick_ms FROM rows);
-
 -- name: old_triggers
 -- List expired run keys.
 -- params: until int, page small
@@ -170,3 +148,10 @@ SELECT scheduler_id, run_key FROM triggers WHERE at_ms <= :until ORDER BY at_ms 
 DELETE FROM triggers WHERE rowid IN (
     SELECT t.rowid FROM rows CROSS JOIN triggers AS t ON t.scheduler_id = :scheduler_id AND t.run_key = :run_key
 );
+
+-- name: other_open_run
+-- Find an unfinished job of a scheduler that is not part of the given run.
+-- params: scheduler_id int, root_id int
+SELECT j.id FROM jobs AS j
+WHERE j.scheduler_id = :scheduler_id AND j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN)
+AND coalesce(j.flow_id, j.id) <> :root_id LIMIT 1;

@@ -41,8 +41,10 @@ async def test_each_scheduler_keeps_its_newest_runs_whole(api):
     failed = [await run(api, "weekly", ["check"]) for _ in range(2)]
     hourly = [await run(api, "hourly") for _ in range(2)]
     await run(api, "hourly", ["check"])
-    await run(api, "plain")
-    assert Counter(job.flow_id for job in await api.stored()) == dict.fromkeys([*weekly[1:], failed[1], hourly[1]], 5)
+    plain = [await run(api, "plain") for _ in range(4)]
+    assert Counter(job.flow_id for job in await api.stored()) == dict.fromkeys(
+        [*weekly[1:], failed[1], hourly[1], *plain[1:]], 5
+    )
 
 
 @rule("6.14")

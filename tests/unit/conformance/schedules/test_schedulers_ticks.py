@@ -4,7 +4,7 @@ import pytest
 
 from anvilmq_broker.domain import events
 from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FireDue, Reanchored, ReanchorSchedulers
-from anvilmq_broker.domain.queues import limits
+from anvilmq_broker.domain.queues import limits, retention
 from anvilmq_broker.domain.schedules import localtime, scheduler
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
@@ -278,9 +278,14 @@ def test_missing_schedulers_are_ignored(schedules: Schedules, store: StoreDriver
 
 
 @rule("6.2")
-def test_ticks_are_kept_for_eight_days_after_their_firing(schedules: Schedules, store: StoreDriver) -> None:
+def test_ticks_are_kept_for_eight_days_after_their_last_change(
+    schedules: Schedules, store: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "OLD_TICKS_KEPT", 0)
     schedules.define(limit=3)
-    schedules.after(3 * SECOND)
+    for _ in range(3):
+        schedules.after(SECOND)
+        store.settle(complete(store.start()))
     assert len(store.rows()["ticks"]) == 3
     store.clock.advance(8 * DAY - 2 * SECOND)
     store.prune_all()

@@ -12,7 +12,14 @@ from anvilmq_broker.domain.messages.jobs import DeletedJobs, DeleteJob
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol, schema
-from anvilmq_broker.store.handlers.common import pins, receipts, removed_jobs, saving, subtrees
+from anvilmq_broker.store.handlers.common import (
+    pins,
+    receipts,
+    removed_jobs,
+    saving,
+    subtrees,
+    tick_outcomes,
+)
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -87,6 +94,7 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
     unfinished = [job for job in jobs if not job.terminal]
     receipts.end_receipts(tx, unfinished)
     saving.note_finished_steps(tx, unfinished)
+    tick_outcomes.record_removals(tx, jobs)
     for job in jobs:
         effects += _release_resources(tx, job)
     removed_jobs.remember(

@@ -15,7 +15,13 @@ from anvilmq_broker.domain.queues import dead_letters, deduplication, retention
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
-from anvilmq_broker.store.handlers.common import pins, receipts, retention_counts
+from anvilmq_broker.store.handlers.common import (
+    kept_runs,
+    pins,
+    receipts,
+    retention_counts,
+    tick_outcomes,
+)
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.queries import records
@@ -56,7 +62,9 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     save_without_events(tx, [(earliest[number], job) for number, job in latest.items()])
     finished = [change.job for change in changes if change.ended]
     receipts.end_receipts(tx, finished)
-    scheduler_results.record(tx.db, finished)
+    repeated = tick_outcomes.record_changes(tx, changes)
+    scheduler_results.record(tx.db, finished, repeated, tx.now_ms)
+    kept_runs.keep_latest(tx, finished)
     note_finished_steps(tx, finished)
     _save_attempts(tx, changes)
     _save_results(tx, changes)

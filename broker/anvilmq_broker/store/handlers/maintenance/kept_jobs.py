@@ -1,4 +1,5 @@
 """Exempts the jobs of a graph from the default retention until its root has completed (rule 1.12).
+The same applies to a flow while it is one of its scheduler's latest runs (rule 6.14).
 
 A pruning pass pins such a job when it would otherwise delete it, and sets `graph_completed_at`. The
 job then leaves the retention indexes, so later passes do not read it. Releasing a job only unpins
@@ -17,7 +18,7 @@ from anvilmq_broker.store.handlers.common import pins
 from anvilmq_broker.store.transaction import Transaction
 
 _NOT_COMPLETED: Final = 0
-"""The `graph_completed_at` of a job whose graph can still continue."""
+"""The `graph_completed_at` of a job whose graph can still continue, or whose scheduler keeps its flow."""
 
 
 class Expiry(NamedTuple):
@@ -49,6 +50,8 @@ def keep(tx: Transaction, expiries: Mapping[int, Expiry]) -> set[int]:
         if not expiries[number].is_over_count and at_ms >= expiries[number].cutoff_ms
     }
     kept |= dict.fromkeys(sorted(open_graphs), _NOT_COMPLETED)
+    for (number,) in sorted(tx.db.run_each("jobs_of_kept_runs", sorted(expiries))):
+        kept[number] = _NOT_COMPLETED
     if kept:
         pins.count_pinned(tx, tx.db.run_pairs("keep_for_graphs", kept), 1)
     return set(kept)

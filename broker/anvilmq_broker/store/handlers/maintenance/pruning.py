@@ -8,7 +8,7 @@ Three kinds of expired job are still needed. A pass *pins* them, so that later p
 - In a nested run that holds a concurrency slot, each job that has children is kept. The broker
   follows these parent-child links to find out whether the run still has unfinished jobs.
 
-`kept_jobs` also pins the jobs of graphs, but only against the default retention.
+`kept_jobs` also pins the jobs of graphs and of schedulers' latest runs, but only against the default retention.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import pins, removed_jobs, saving
-from anvilmq_broker.store.handlers.maintenance import kept_jobs
+from anvilmq_broker.store.handlers.maintenance import kept_jobs, tick_retention
 from anvilmq_broker.store.handlers.maintenance.kept_jobs import Expiry
 from anvilmq_broker.store.protocol import Applied, Contained, Effect, OverCount
 from anvilmq_broker.store.rows import bookkeeping, job_rows
@@ -106,7 +106,6 @@ def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
         ("old_events", "delete_events", (now - retention.EVENTS_MAX_AGE_MS, first_kept)),
         ("old_removed_jobs", "delete_removed_jobs", (tx.staged.next_event,)),
         ("expired_removed_results", "delete_removed_results", (now,)),
-        ("old_ticks", "delete_ticks", (now - retention.TICKS_MS,)),
         ("old_triggers", "delete_triggers", (now - retention.TRIGGERS_MS,)),
     ):
         rows = tx.db.run(find, *args, limit + 1)
@@ -117,7 +116,8 @@ def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
             if delete == "delete_events":
                 tx.staged.must_fold |= max(old)[0] >= tx.cache.unfolded.first_event
     idle = _forget_idle_producers(tx, limit)
-    return Pruned(jobs, removed + idle, more or idle == limit), effects
+    aged, has_more_history = tick_retention.prune(tx, limit)
+    return Pruned(jobs, removed + idle + aged, more or idle == limit or has_more_history), effects
 
 
 def _forget_idle_producers(tx: Transaction, limit: int) -> int:
@@ -253,7 +253,7 @@ class _Expired(NamedTuple):
     """The jobs that their queues' retention no longer covers.
 
     Attributes:
-        by_default: The children among them that only a default setting removes, by job number.
+        by_default: The jobs of flows among them that only a default setting removes, by job number.
         scanned: The (queue, state) keys that were examined.
         more: Whether more keys are due.
     """
@@ -280,7 +280,7 @@ def _past_retention(tx: Transaction, limit: int) -> _Expired:
 
 
 def _of_state(tx: Transaction, key: int, limit: int) -> tuple[list[Row], dict[int, Expiry]]:
-    """Return the expired jobs under a (queue, state) key, and the children that only a default removes."""
+    """Return the expired jobs under a (queue, state) key, and the jobs of flows that only a default removes."""
     kept_jobs.release_expired(tx, key, limit)
     queue_id, state, rules = queue_of(key), counter_of(key), tx.rules(key)
     cutoff_ms = tx.now_ms - rules.age_ms(state)
@@ -294,6 +294,6 @@ def _of_state(tx: Transaction, key: int, limit: int) -> tuple[list[Row], dict[in
     by_default = {
         number: Expiry(index < over, cutoff_ms)
         for index, (number, is_needed, *_, level) in enumerate(rows[first:], first)
-        if level > 1 and not is_needed
+        if level and not is_needed
     }
     return rows, by_default

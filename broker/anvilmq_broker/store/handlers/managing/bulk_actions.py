@@ -31,6 +31,7 @@ from anvilmq_broker.store.handlers.managing import (
     redrives,
 )
 from anvilmq_broker.store.handlers.managing.bulk_selection import HANDLED, MAX_JOBS, Selection
+from anvilmq_broker.store.handlers.managing.retried_ticks import SUPERSEDED
 from anvilmq_broker.store.protocol import (
     BLOCKED,
     Administered,
@@ -106,20 +107,20 @@ def _count(command: BulkBatch, selection: Selection) -> Applied:
 def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
     """Rerun the failed jobs behind the selected follow-ups, or only count them in a dry run.
 
-    A follow-up is a job in a dead-letter queue that reports a failed job. Two kinds are skipped:
+    A follow-up is a job in a dead-letter queue that reports a failed job. Three kinds are skipped:
 
     - The failure was already handled, for example because a durable handler caught it. A dry run
       lists these failed jobs in `handled`.
     - `skip_compensated` is set, and the failed job may have undone its work. The result lists
       these failed jobs in `ids`.
+    - Another run has since completed the failed job's tick.
     """
-    handled, compensated = redrives.skipped_failures(
-        tx, command, [job.number for job in selection.matches]
-    )
+    letters = [job.number for job in selection.matches]
+    superseded = redrives.superseded_letters(tx, letters, command.filter.allowed)
+    current = [job for job in selection.matches if job.number not in superseded]
+    handled, compensated = redrives.skipped_failures(tx, command, [job.number for job in current])
     follow_ups = [
-        job
-        for job in selection.matches
-        if job.number not in compensated and job.number not in handled
+        job for job in current if job.number not in compensated and job.number not in handled
     ]
     to_redrive = [] if command.dry_run else follow_ups
     results = [
@@ -133,6 +134,8 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
         # A bulk add is in progress. The engine repeats this command afterwards.
         return Applied(BLOCKED, [])
     reasons = {HANDLED.reason: HANDLED.message} if handled else {}
+    if superseded:
+        reasons[SUPERSEDED.reason] = SUPERSEDED.message
     reasons |= {rejection.reason: rejection.message for rejection in skipped}
     warnings = [
         text
@@ -142,7 +145,7 @@ def _redrive(tx: Transaction, command: BulkBatch, selection: Selection) -> Appli
     ]
     result = BulkResult(
         len(follow_ups) - len(skipped),
-        skipped=len(skipped) + len(compensated) + len(handled),
+        skipped=len(skipped) + len(compensated) + len(handled) + len(superseded),
         skip_reasons=reasons,
         next=selection.next,
         ids=[ids.encode(ref.created_ms, ref.number) for ref in compensated.values()],

@@ -24,11 +24,13 @@ from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.managing import (
     bulk_selection,
     planned_steps,
+    retried_ticks,
     retries,
     retry_plans,
 )
 from anvilmq_broker.store.handlers.managing.bulk_selection import HANDLED, Selection
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
+from anvilmq_broker.store.handlers.managing.retried_ticks import SUPERSEDED
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect
 from anvilmq_broker.store.queries import job_scans
@@ -39,8 +41,9 @@ _INHERITED_FAILURES: Final = (FinishReason.CHILD_FAILED, FinishReason.CLEANUP_FA
 
 
 def retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Retry the selected jobs, except those whose failures were handled or compensated."""
-    unhandled = bulk_selection.without_handled(tx, selection.matches)
+    """Retry the selected jobs, except those whose failures were handled, compensated or superseded."""
+    current = retried_ticks.without_superseded(tx, selection.matches)
+    unhandled = bulk_selection.without_handled(tx, current)
     chosen = bulk_selection.without_compensated(tx, command, unhandled)
     to_plan = _without_planned(tx, command, selection, chosen) if command.dry_run else chosen
     if to_plan:
@@ -57,13 +60,20 @@ def retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) -
         compensated = [
             ids.encode(job.created_ms, job.number) for job in unhandled if job.number in skipped
         ]
-        reasons = {HANDLED.reason: HANDLED.message} if len(compensated) < len(skipped) else {}
+        superseded = skipped - {job.number for job in current}
+        has_handled = len(compensated) + len(superseded) < len(skipped)
+        reasons = {HANDLED.reason: HANDLED.message} if has_handled else {}
+        if superseded:
+            reasons[SUPERSEDED.reason] = SUPERSEDED.message
         reasons |= result.skip_reasons
         result = replace(
             result, skipped=result.skipped + len(skipped), skip_reasons=reasons, ids=compensated
         )
         if command.dry_run:
-            handled = skipped - {job.number for job in unhandled}
+            # A dry run starts nothing, so its plans cannot see the runs that would overlap.
+            overlaps = retried_ticks.policy_warnings(tx, chosen, may_overlap=True)
+            result = replace(result, warnings=tuple(dict.fromkeys((*result.warnings, *overlaps))))
+            handled = skipped - superseded - {job.number for job in unhandled}
             matches = [job for job in selection.matches if job.number in handled]
             result = replace(
                 result, handled=[ids.encode(job.created_ms, job.number) for job in matches]
@@ -338,5 +348,7 @@ def _retryable(
         job for job in jobs if bulk_selection.matches(command, job, selection.start, tx.now_ms)
     ]
     return bulk_selection.without_compensated(
-        tx, command, bulk_selection.without_handled(tx, matching)
+        tx,
+        command,
+        bulk_selection.without_handled(tx, retried_ticks.without_superseded(tx, matching)),
     )

@@ -18,7 +18,13 @@ from anvilmq_broker.domain.queues.dead_letters import Chain
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.adding import adds
 from anvilmq_broker.store.handlers.common import removals
-from anvilmq_broker.store.handlers.managing import bulk_selection, edits, retries, retry_plans
+from anvilmq_broker.store.handlers.managing import (
+    bulk_selection,
+    edits,
+    retried_ticks,
+    retries,
+    retry_plans,
+)
 from anvilmq_broker.store.protocol import BLOCKED, Applied, Effect, administered
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.transaction import Transaction
@@ -74,6 +80,16 @@ def skipped_failures(
     handled = letters_of_excluded_jobs(accessible, unhandled) if command.dry_run else {}
     compensated = letters_of_excluded_jobs(unhandled, resumable)
     return handled, compensated
+
+
+def superseded_letters(tx: Transaction, letters: list[int], allowed: list[str] | None) -> set[int]:
+    """Return the dead letters whose failed jobs belong to a tick that has completed since."""
+    refs = _failed_refs(tx, letters) if letters else {}
+    failed_jobs = tx.load_many(sorted({ref.number for ref in refs.values() if ref}))
+    accessible = [job for job in failed_jobs if queue_scope.allowed(job.queue, allowed)]
+    current = {job.ref for job in retried_ticks.without_superseded(tx, accessible)}
+    superseded = {job.ref for job in accessible} - current
+    return {number for number, ref in refs.items() if ref in superseded}
 
 
 def _failed_refs(tx: Transaction, letters: list[int]) -> dict[int, JobRef | None]:

@@ -26,7 +26,12 @@ from anvilmq_broker.store.handlers.common import receipts, removals, reservation
 from anvilmq_broker.store.handlers.common.ancestry import Ancestry
 from anvilmq_broker.store.handlers.durable import calls, failures
 from anvilmq_broker.store.handlers.flows import flows
-from anvilmq_broker.store.handlers.managing import bulk_selection, done_steps, retry_slots
+from anvilmq_broker.store.handlers.managing import (
+    bulk_selection,
+    done_steps,
+    retried_ticks,
+    retry_slots,
+)
 from anvilmq_broker.store.handlers.managing.graph_retries import Reset, StoredGraph
 from anvilmq_broker.store.handlers.managing.retry_slots import SlotPlan
 from anvilmq_broker.store.rows import approval_rows
@@ -42,6 +47,7 @@ class Plan(NamedTuple):
         done: The steps among the chosen jobs that are marked as done instead of running.
         already_done: The names of the steps that the request marks as done again.
         done_results: The results of the steps in `done` that get one, by job number.
+        tick_warnings: How the retry conflicts with a scheduler or with another run of its tick.
     """
 
     chosen: Sequence[Reset] = ()
@@ -50,12 +56,13 @@ class Plan(NamedTuple):
     done: Sequence[Job] = ()
     already_done: tuple[str, ...] = ()
     done_results: Mapping[int, bytes] = {}
+    tick_warnings: tuple[str, ...] = ()
 
     @property
     def warnings(self) -> tuple[str, ...]:
         """Sentences to show to the user."""
         of_resets = (warning for reset in self.resets for warning in reset.warnings)
-        return (*self.slots.warnings, *of_resets)
+        return (*self.slots.warnings, *of_resets, *self.tick_warnings)
 
     @property
     def resets(self) -> list[Reset]:
@@ -246,7 +253,8 @@ def build(
     slots = retry_slots.plan(tx, everything, allowed)
     if isinstance(slots, Rejection):
         return slots
-    return Plan(chosen, call_resets, slots, done)
+    jobs = [job for reset in chosen for job in reset.jobs]
+    return Plan(chosen, call_resets, slots, done, tick_warnings=retried_ticks.warnings(tx, jobs))
 
 
 def _without_handled_calls(tx: Transaction, reset: Reset) -> Reset:

@@ -18,16 +18,18 @@ from anvilmq_broker.domain.messages.schedulers import (
     UpsertedScheduler,
     UpsertScheduler,
 )
-from anvilmq_broker.domain.schedules import definitions
+from anvilmq_broker.domain.schedules import definitions, tick_records
 from anvilmq_broker.domain.schedules.scheduler import Scheduler, anchored
 from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.common import kept_runs
 from anvilmq_broker.store.handlers.flows import templates
 from anvilmq_broker.store.handlers.maintenance import run_history
 from anvilmq_broker.store.handlers.queues import settings
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.queries import scheduler_queries
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.rows.tick_rows import TickWriter
 from anvilmq_broker.store.transaction import Transaction
 
 _RESTORE_PAGE = 500
@@ -53,7 +55,7 @@ def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
         if stored is None:
             scheduler_rows.insert(tx.db, decision.after)
         else:
-            scheduler_rows.save(tx.db, stored, decision.after)
+            _save(tx, stored, decision.after)
         # A change to the owner's details alone is saved, but counts as UNCHANGED and has no event.
         if decision.outcome is not UpsertOutcome.UNCHANGED:
             tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=command.spec.queue)
@@ -98,6 +100,8 @@ def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
 def remove(tx: Transaction, stored: scheduler_rows.Stored) -> Effect:
     """Delete a scheduler without any checks, and return the effect that stops its timer."""
     tx.db.run("delete_scheduler", stored.number)
+    tx.db.run("abandon_history", stored.number)
+    kept_runs.release_all(tx, stored.number)
     tx.log.add_tick(
         events.Kind.SCHEDULER_CHANGED, stored.definition.name, queue=stored.definition.spec.queue
     )
@@ -164,9 +168,17 @@ def skip_past_ticks(tx: Transaction) -> None:
 
 
 def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> list[Effect]:
-    scheduler_rows.save(tx.db, stored, after)
+    _save(tx, stored, after)
     tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, after.name, queue=after.spec.queue)
     return [protocol.ticks_of(after)]
+
+
+def _save(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> None:
+    """Save an edit, and record the ticks that it drops or that a suspension has passed."""
+    dropped = tick_records.dropped(stored.number, stored.definition, after, tx.now_ms)
+    if dropped is not None:
+        TickWriter(tx.db, tx.now_ms).add_ranges([dropped])
+    scheduler_rows.save(tx.db, stored, after)
 
 
 def _record(tx: Transaction, definition: Scheduler) -> SchedulerRecord:

@@ -18,8 +18,9 @@ from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.long_calls import AwaitingRender
 from anvilmq_broker.domain.messages.schedulers import FireDue, TriggeredScheduler, TriggerScheduler
+from anvilmq_broker.domain.messages.tick_history import TickSource
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules import scheduler, tick_records
 from anvilmq_broker.domain.schedules.scheduler import Plan, Scheduler
 from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.store import protocol
@@ -28,12 +29,10 @@ from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.flows import rendering
 from anvilmq_broker.store.handlers.schedulers.runs import Run, RunStarter
 from anvilmq_broker.store.protocol import Applied, Effect
-from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows, tick_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
+from anvilmq_broker.store.rows.tick_rows import Tick, TickWriter
 from anvilmq_broker.store.transaction import Transaction
-
-Tick = tuple[int, int]
-"""A scheduler's ID and the scheduled time."""
 
 _OpenRun = tuple[JobRef, bool, bool]
 """An unfinished job, whether it has started, and whether it cleans up or compensates after a cancellation."""
@@ -93,6 +92,10 @@ def _fire(tx: Transaction, command: FireDue, error: Exception | None = None) -> 
             plan = Plan([], stored.definition)
         plans.append((stored, plan))
         planned += len(plan.ticks)
+        if plan.missed:
+            # Each day of a long outage gets a row of counts.
+            first_ms, last_ms = plan.missed
+            planned += min((last_ms - first_ms) // tick_records.DAY_MS, retention.TICK_DAYS_KEPT)
     return _Firing(tx, plans, error).fire()
 
 
@@ -152,9 +155,17 @@ class _Firing:
         self._rejection = rejections.unexpected(error) if error else None
         due = [stored for stored, plan in plans if plan.ticks]
         self._starter = RunStarter(tx, [stored.definition for stored in due])
-        fired = _fired_before(
-            tx, [(stored.number, tick) for stored, plan in plans for tick in plan.ticks]
+        self._history = TickWriter(tx.db, tx.now_ms)
+        self._history.add_ranges(
+            [
+                tick_records.of_period(stored.number, stored.definition.spec, *plan.missed)
+                for stored, plan in plans
+                if plan.missed
+            ]
         )
+        wanted = [(stored.number, tick) for stored, plan in plans for tick in plan.ticks]
+        self._recorded = tick_rows.covering(tx.db, wanted)
+        fired = {tick for tick, record in self._recorded.items() if record.is_handled}
         open_runs = _find_open_runs(tx, due)
         self._schedulers = [
             _Progress(stored, plan, fired, open_runs.get(stored.number, []))
@@ -167,7 +178,6 @@ class _Firing:
         }:
             for number in _find_stranded(tx, list(blocked)):
                 blocked[number].is_stranded = True
-        self._tick_rows: list[Row] = []
         self._added: list[NewNode] = []
         self._late_ms: list[int] = []
         self._work = 0
@@ -183,6 +193,8 @@ class _Firing:
                     self._record_skip(progress, outcome)
                 elif outcome is not None:
                     self._record_run(progress, decision.nodes, outcome)
+            # The next pass may cancel these runs, and must then find their records.
+            self._history.flush()
         return self._save()
 
     def _decide(self) -> Iterator[_Decision]:
@@ -277,7 +289,13 @@ class _Firing:
         self._late_ms.append(
             self._tx.now_ms - (_due_ms(before) if tick == before.next_tick_ms else tick)
         )
-        self._tick_rows.append((progress.stored.number, tick, run.number))
+        if (progress.stored.number, tick) in self._recorded:
+            record = self._history.isolate(progress.stored, tick)
+            self._history.save(
+                record, tick_records.started(record, run, TickSource.SCHEDULE, run.created_ms)
+            )
+        else:
+            self._history.add_started(progress.stored, tick, run)
         self._tx.log.add_tick(
             events.Kind.SCHEDULER_TICKED,
             before.name,
@@ -294,7 +312,12 @@ class _Firing:
             if error
             else scheduler.skipped(after)
         )
-        self._tick_rows.append((progress.stored.number, tick, None))
+        if (progress.stored.number, tick) in self._recorded:
+            record = self._history.isolate(progress.stored, tick)
+        else:
+            record = tick_records.blank(progress.stored.number, after.spec, tick)
+        cause = error.message if error else tick_records.OVERLAP
+        self._history.save(record, tick_records.skipped(record, cause))
         self._tx.log.add_tick(events.Kind.SCHEDULER_SKIPPED, after.name, tick, after.spec.queue)
 
     def _save(self) -> list[Effect]:
@@ -312,8 +335,6 @@ class _Firing:
             skipped += after.skipped_count - before.skipped_count
             missed += after.missed_count - before.missed_count
             effects.append(self._timer(after, progress))
-        if self._tick_rows:
-            self._tx.db.run_rows("insert_ticks", self._tick_rows, self._tx.now_ms)
         scheduler_rows.save_states(self._tx.db, changed)
         effects += new_nodes.added_effects(self._added, "scheduler")
         if self._late_ms or skipped or missed:
@@ -359,7 +380,9 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
         key = (stored.number, command.run_key)
         tx.db.run("put_trigger", *key, run.number, run.created_ms, tx.now_ms, int(is_flow))
     effects = [*starter.effects, *new_nodes.added_effects(nodes, "scheduler")]
-    if not is_backfill:
+    if is_backfill:
+        tick_rows.add_run(tx.db, stored, tick, run, TickSource.BACKFILL)
+    else:
         after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
         scheduler_rows.save(tx.db, stored, after)
         effects.append(protocol.ticks_of(after))
@@ -378,10 +401,6 @@ def _find_earlier_trigger(
             run = JobRef(job_number, created_ms)
             return TriggeredScheduler(run, existing=True, is_flow=bool(is_flow))
     return None
-
-
-def _fired_before(tx: Transaction, wanted: list[Tick]) -> set[Tick]:
-    return set(tx.db.run_rows("fired_ticks", wanted)) if wanted else set()
 
 
 def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenRun]]:

@@ -1,0 +1,82 @@
+"""Messages about the records of a scheduler's ticks (rule 6.15)."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+import msgspec
+
+from anvilmq_broker.domain.messages.common import JobRef, Value
+
+
+class Outcome(IntEnum):
+    """What became of a tick. The values are stored, and equal those of the API."""
+
+    UNFINISHED = 1
+    COMPLETED = 2
+    FAILED = 3
+    CANCELLED = 4
+    SKIPPED = 5
+    MISSED = 6
+    UNKNOWN = 7
+
+
+class TickSource(IntEnum):
+    """What started a tick's run. The values are stored, and equal those of the API."""
+
+    SCHEDULE = 1
+    BACKFILL = 2
+    RETRY = 3
+    REPAIR = 4
+
+
+class TickView(Value, frozen=True):
+    """One tick, or a range of `count` ticks, as returned by queries. Unset values are 0."""
+
+    at_ms: int
+    last_at_ms: int
+    count: int
+    outcome: Outcome
+    run: JobRef | None = None
+    source: TickSource | None = None
+    started_at_ms: int = 0
+    finished_at_ms: int = 0
+    failed_step: str = ""
+    message: str = ""
+    is_restored: bool = False
+
+
+class DayCounts(Value, frozen=True):
+    """The number of ticks with each outcome. `day` counts local dates from 1970-01-01."""
+
+    day: int
+    unfinished: int
+    completed: int
+    failed: int
+    cancelled: int
+    skipped: int
+    missed: int
+
+
+class ListTicks(msgspec.Struct, frozen=True, array_like=True, tag=960):
+    """List the ticks from `from_ms` up to but excluding `to_ms`, newest first. A `to_ms` of 0 is no limit.
+
+    Returns TickPage, or rejects with SCHEDULER_NOT_FOUND.
+    """
+
+    name: str
+    from_ms: int = 0
+    to_ms: int = 0
+    outcomes: tuple[Outcome, ...] = ()
+    limit: int = 100
+    day_count: int = 0
+    allowed: list[str] | None = None
+
+
+class TickPage(msgspec.Struct, frozen=True, array_like=True, tag=961):
+    """A page of ticks. `next` is the `to_ms` of the next page, or 0 after the last one."""
+
+    ticks: list[TickView]
+    next: int
+    days: list[DayCounts]
+    time_zone: str

@@ -1,0 +1,283 @@
+"""Decides how the record of a tick changes as its runs start and end (rule 6.15)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import date, datetime, time
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
+from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource, TickView
+from anvilmq_broker.domain.schedules import localtime, schedule, scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.state import State
+
+DAY_MS: Final = 86_400_000
+MAX_MESSAGE: Final = 200
+OVERLAP: Final = "an earlier run was unfinished"
+SUSPENDED: Final = "the scheduler was suspended"
+EDITED: Final = "the schedule was changed"
+
+_OUTCOMES: Final = {State.COMPLETED: Outcome.COMPLETED, State.FAILED: Outcome.FAILED}
+
+
+class TickRecord(msgspec.Struct, frozen=True):
+    """A row of `ticks`: one tick, or a range of ticks that had no runs. Flags are 0 or 1.
+
+    Attributes:
+        fired_at: When the record last changed. Its retention counts from then.
+        job_id: The run that the schedule itself started.
+        outcome: The outcome apart from any unfinished runs. Readers use `current_outcome`.
+        is_handled: Whether the schedule has fired or skipped the tick, and so must not fire it
+            again. A backfill can precede a delayed tick, and a missed one can recur after a clock
+            change, so neither sets this.
+        is_retried: Whether the schedule's own run has been retried.
+        latest_id: With the other `latest` fields, the run that started last.
+        run_id: With the other `run` fields, the run that decided `outcome`.
+        queue: That run's queue, which decides who may read `step` and `message`.
+        completed_id: The run that completed last, even if another has failed since.
+        day: The daily count that includes a single tick, or None if none does.
+        last_ms: The last tick of a range.
+        timing: The encoded schedule of a range, which outlives edits.
+        is_marked: Whether a repair has yet to deal with the tick.
+        is_restored: Whether the tick was not done at a restore, and has not run since.
+        is_old: Whether the record is kept by count, and no longer by time.
+    """
+
+    scheduler_id: int
+    tick_ms: int
+    fired_at: int = 0
+    job_id: int | None = None
+    outcome: int = Outcome.UNKNOWN.value
+    is_handled: int = 0
+    is_retried: int = 0
+    open_runs: int = 0
+    latest_id: int | None = None
+    latest_created_ms: int | None = None
+    latest_source: int | None = None
+    latest_started_ms: int | None = None
+    run_id: int | None = None
+    run_created_ms: int | None = None
+    run_source: int | None = None
+    run_started_ms: int | None = None
+    finished_ms: int | None = None
+    queue: str | None = None
+    step: str | None = None
+    message: str | None = None
+    completed_id: int | None = None
+    completed_ms: int | None = None
+    day: int | None = None
+    last_ms: int | None = None
+    timing: str | None = None
+    is_marked: int = 0
+    is_restored: int = 0
+    is_old: int = 0
+
+    @property
+    def current_outcome(self) -> Outcome:
+        return Outcome.UNFINISHED if self.open_runs else Outcome(self.outcome)
+
+    @property
+    def end_ms(self) -> int:
+        """The last tick that the record covers."""
+        return self.tick_ms if self.last_ms is None else self.last_ms
+
+    @property
+    def run(self) -> JobRef | None:
+        return _to_ref(self.run_id, self.run_created_ms)
+
+    @property
+    def latest(self) -> JobRef | None:
+        return _to_ref(self.latest_id, self.latest_created_ms)
+
+
+def blank(scheduler_id: int, spec: SchedulerSpec, tick_ms: int) -> TickRecord:
+    """Return the record of a tick about which nothing is known yet."""
+    return TickRecord(scheduler_id, tick_ms, day=day_of(tick_ms, spec.time_zone))
+
+
+def started(record: TickRecord, run: JobRef, source: TickSource, now_ms: int) -> TickRecord:
+    """Record that a run has been created or retried."""
+    if source is TickSource.SCHEDULE:
+        record = replace(record, job_id=run.number, is_handled=1)
+    elif run.number == record.job_id:
+        record = replace(record, is_retried=1)
+    return replace(
+        record,
+        open_runs=record.open_runs + 1,
+        latest_id=run.number,
+        latest_created_ms=run.created_ms,
+        latest_source=source.value,
+        latest_started_ms=now_ms,
+    )
+
+
+def ended(record: TickRecord, run: Job, source: int, step: str, now_ms: int) -> TickRecord:
+    """Record that a run has finished, or is being removed unfinished. `source` is what created it."""
+    record = replace(record, open_runs=max(record.open_runs - 1, 0))
+    outcome = _OUTCOMES.get(run.state, Outcome.CANCELLED)
+    if outcome is Outcome.CANCELLED and record.outcome == Outcome.COMPLETED:
+        return record
+    if outcome is Outcome.COMPLETED:
+        record = replace(record, completed_id=run.number, completed_ms=now_ms)
+    is_latest = run.number == record.latest_id
+    has_failed = outcome is Outcome.FAILED
+    return replace(
+        record,
+        outcome=outcome.value,
+        run_id=run.number,
+        run_created_ms=run.created_ms,
+        run_source=record.latest_source if is_latest else source,
+        run_started_ms=record.latest_started_ms if is_latest else run.created_ms,
+        finished_ms=now_ms,
+        queue=run.queue,
+        step=step if has_failed else None,
+        message=run.finish_message[:MAX_MESSAGE] if has_failed else None,
+        is_restored=0,
+    )
+
+
+def skipped(record: TickRecord, cause: str) -> TickRecord:
+    """Record that the schedule started no run. The outcome of an earlier backfill stays."""
+    if record.run_id is not None:
+        return replace(record, is_handled=1)
+    return replace(record, is_handled=1, outcome=Outcome.SKIPPED.value, message=cause[:MAX_MESSAGE])
+
+
+def of_period(
+    scheduler_id: int, spec: SchedulerSpec, first_ms: int, last_ms: int, cause: str | None = None
+) -> TickRecord:
+    """Return a range of missed ticks, or of skipped ones if it has a cause. Pass it through `clip`."""
+    timing = (spec.cron, spec.time_zone, spec.every_ms, spec.offset_ms)
+    return TickRecord(
+        scheduler_id,
+        max(first_ms, spec.start_at_ms),
+        outcome=(Outcome.MISSED if cause is None else Outcome.SKIPPED).value,
+        message=cause,
+        last_ms=min(last_ms, spec.end_at_ms or last_ms),
+        timing=msgspec.json.encode(timing).decode(),
+    )
+
+
+def dropped(
+    scheduler_id: int, before: Scheduler, after: Scheduler, now_ms: int
+) -> TickRecord | None:
+    """Return the range that an edit drops, or that a suspension has passed since the last edit."""
+    last_ms = now_ms if after.next_tick_ms is None else min(now_ms, after.next_tick_ms - 1)
+    if before.suspended:
+        has_reached_limit = 0 < before.spec.limit <= before.run_count
+        if after.updated_ms == before.updated_ms or has_reached_limit:
+            return None
+        # A restore moves the anchor, which leaves the period before it unknown.
+        first_ms = max(before.updated_ms, before.anchor_ms) + 1
+        return of_period(scheduler_id, before.spec, first_ms, last_ms, SUSPENDED)
+    if before.next_tick_ms is None or before.next_tick_ms > last_ms:
+        return None
+    cause = SUSPENDED if after.suspended else EDITED
+    return of_period(scheduler_id, before.spec, before.next_tick_ms, last_ms, cause)
+
+
+def clip(record: TickRecord, first_ms: int, last_ms: int) -> TickRecord | None:
+    """Return the part of a record from `first_ms` to `last_ms`, or None if that has no ticks."""
+    first_ms = max(first_ms, record.tick_ms)
+    last_ms = min(last_ms, record.end_ms)
+    if first_ms > last_ms:
+        return None
+    if record.timing is None:
+        return record
+    timing = _decode_timing(record.timing)
+    last_tick = timing.last_until(last_ms, first_ms - 1)
+    first_tick = timing.next_after(first_ms - 1)
+    if first_tick is None or last_tick is None:
+        return None
+    if first_tick < last_tick:
+        return replace(record, tick_ms=first_tick, last_ms=last_tick)
+    day = day_of(first_tick, timing.zone_name)
+    return replace(record, tick_ms=first_tick, last_ms=None, timing=None, day=day)
+
+
+def count(record: TickRecord) -> int:
+    """Return the number of ticks in a record."""
+    if record.timing is None:
+        return 1
+    return _decode_timing(record.timing).count(record.tick_ms - 1, record.end_ms)
+
+
+def counts_by_day(record: TickRecord, first_day: int) -> Iterator[tuple[int, int]]:
+    """Yield each day from `first_day` on which the record has ticks, with their number."""
+    if record.timing is None:
+        if record.day is not None and record.day >= first_day:
+            yield record.day, 1
+        return
+    timing = _decode_timing(record.timing)
+    after_ms = max(record.tick_ms, _start_of(first_day, timing.zone_name)) - 1
+    while (tick := timing.next_after(after_ms)) is not None and tick <= record.end_ms:
+        day = day_of(tick, timing.zone_name)
+        # A clock change can repeat the end of a day after the next one has started.
+        until_ms = min(max(_start_of(day + 1, timing.zone_name) - 1, tick), record.end_ms)
+        yield day, timing.count(after_ms, until_ms)
+        after_ms = until_ms
+
+
+def view(record: TickRecord, *, may_read_run: bool) -> TickView:
+    """Convert a record to its query result."""
+    summary = TickView(record.tick_ms, record.end_ms, count(record), record.current_outcome)
+    if record.open_runs:
+        return replace(
+            summary,
+            run=record.latest,
+            source=_to_source(record.latest_source),
+            started_at_ms=record.latest_started_ms or 0,
+        )
+    if record.outcome == Outcome.UNKNOWN:
+        return summary
+    if may_read_run:
+        summary = replace(summary, failed_step=record.step or "", message=record.message or "")
+    return replace(
+        summary,
+        run=record.run,
+        source=_to_source(record.run_source),
+        started_at_ms=record.run_started_ms or 0,
+        finished_at_ms=record.finished_ms or 0,
+        is_restored=bool(record.is_restored),
+    )
+
+
+@lru_cache(maxsize=1_024)
+def day_of(at_ms: int, zone_name: str) -> int:
+    """Return the local date of a time, in days since 1970-01-01. An unknown zone counts as UTC."""
+    try:
+        zone = localtime.get_zone(zone_name)
+    except localtime.UnknownZone:
+        return at_ms // DAY_MS
+    return localtime.to_local(at_ms, zone).toordinal() - localtime.EPOCH_ORDINAL
+
+
+def _start_of(day: int, zone_name: str) -> int:
+    local_date = date.fromordinal(localtime.EPOCH_ORDINAL + day)
+    midnight = datetime.combine(local_date, time(), localtime.get_zone(zone_name))
+    return round(midnight.timestamp()) * 1_000
+
+
+def _decode_timing(encoded: str) -> schedule.Schedule:
+    """Return a range's schedule. It has no ticks if it has become invalid, as after its zone is removed."""
+    cron, time_zone, every_ms, offset_ms = msgspec.json.decode(encoded)
+    spec = SchedulerSpec(cron=cron, time_zone=time_zone, every_ms=every_ms, offset_ms=offset_ms)
+    try:
+        return scheduler.timing(spec)
+    except schedule.Invalid:
+        return schedule.Manual(localtime.DEFAULT_ZONE)
+
+
+def _to_ref(number: int | None, created_ms: int | None) -> JobRef | None:
+    return None if number is None or created_ms is None else JobRef(number, created_ms)
+
+
+def _to_source(value: int | None) -> TickSource | None:
+    return None if value is None else TickSource(value)

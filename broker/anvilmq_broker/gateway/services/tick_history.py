@@ -1,0 +1,87 @@
+"""The SchedulerService handlers for the history of ticks."""
+
+from __future__ import annotations
+
+from datetime import date
+
+from anvilmq_broker.domain.messages.tick_history import (
+    DayCounts,
+    ListTicks,
+    Outcome,
+    TickPage,
+    TickView,
+)
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.schedules import localtime
+from anvilmq_broker.gateway import validate
+from anvilmq_broker.gateway.context import Call, Context
+from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.schedulers import parse_scheduler_name
+from anvilmq_broker.gateway.errors import invalid
+from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+
+
+async def list_ticks(
+    context: Context, call: Call, request: pb.ListTicksRequest
+) -> pb.ListTicksResponse:
+    """Return a page of a scheduler's ticks, newest first."""
+    from_ms, to_ms = _parse_period(request.from_at_ms, request.to_at_ms)
+    query = ListTicks(
+        parse_scheduler_name(request.name),
+        from_ms,
+        context.pages.position(request, int) or to_ms,
+        tuple({_parse_outcome(value) for value in request.outcomes}),
+        validate.page_size(request.page_size),
+        validate.number(request.day_count, "day_count", 0, retention.TICK_DAYS_KEPT),
+        call.allowed,
+    )
+    page = await context.query(query, TickPage)
+    return pb.ListTicksResponse(
+        ticks=[_tick_message(tick) for tick in page.ticks],
+        next_page_token=context.pages.token(request, page.next or None),
+        days=[_day_message(counts) for counts in page.days],
+        time_zone=page.time_zone,
+    )
+
+
+def _parse_period(from_at_ms: int, to_at_ms: int) -> tuple[int, int]:
+    from_ms = validate.instant(from_at_ms, "from_at_ms")
+    to_ms = validate.instant(to_at_ms, "to_at_ms")
+    if to_ms and to_ms <= from_ms:
+        raise invalid("to_at_ms", f"is exclusive and must be later than {from_ms}, got {to_ms}")
+    return from_ms, to_ms
+
+
+def _parse_outcome(value: int) -> Outcome:
+    try:
+        return Outcome(value)
+    except ValueError:
+        raise invalid("outcomes", f"must contain only known outcomes, got {value}") from None
+
+
+def _tick_message(tick: TickView) -> pb.Tick:
+    return pb.Tick(
+        at_ms=tick.at_ms,
+        last_at_ms=tick.last_at_ms,
+        count=tick.count,
+        outcome=proto_enum(tick.outcome),
+        run_id=format_job_id(tick.run) if tick.run else "",
+        source=proto_enum(tick.source or 0),
+        started_at_ms=tick.started_at_ms,
+        finished_at_ms=tick.finished_at_ms,
+        failed_step=tick.failed_step,
+        message=tick.message,
+        restored=tick.is_restored,
+    )
+
+
+def _day_message(counts: DayCounts) -> pb.TickDay:
+    return pb.TickDay(
+        date=date.fromordinal(localtime.EPOCH_ORDINAL + counts.day).isoformat(),
+        unfinished=counts.unfinished,
+        completed=counts.completed,
+        failed=counts.failed,
+        cancelled=counts.cancelled,
+        skipped=counts.skipped,
+        missed=counts.missed,
+    )

@@ -1,0 +1,130 @@
+-- The outcome of the tick's finished runs, or why it had none. 7 is unknown. See `TickRecord` for each column.
+ALTER TABLE ticks ADD COLUMN outcome bigint NOT NULL DEFAULT 7;
+-- next
+ALTER TABLE ticks ADD COLUMN is_handled bigint NOT NULL DEFAULT 1;
+-- next
+ALTER TABLE ticks ADD COLUMN is_retried bigint NOT NULL DEFAULT 0;
+-- next
+ALTER TABLE ticks ADD COLUMN open_runs bigint NOT NULL DEFAULT 0;
+-- next
+ALTER TABLE ticks ADD COLUMN latest_id bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN latest_created_ms bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN latest_source bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN latest_started_ms bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN run_id bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN run_created_ms bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN run_source bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN run_started_ms bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN finished_ms bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN queue text COLLATE "C";
+-- next
+ALTER TABLE ticks ADD COLUMN step text COLLATE "C";
+-- next
+ALTER TABLE ticks ADD COLUMN message text COLLATE "C";
+-- next
+ALTER TABLE ticks ADD COLUMN completed_id bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN completed_ms bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN day bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN last_ms bigint;
+-- next
+ALTER TABLE ticks ADD COLUMN timing text COLLATE "C";
+-- next
+ALTER TABLE ticks ADD COLUMN is_marked bigint NOT NULL DEFAULT 0;
+-- next
+ALTER TABLE ticks ADD COLUMN is_restored bigint NOT NULL DEFAULT 0;
+-- next
+ALTER TABLE ticks ADD COLUMN is_old bigint NOT NULL DEFAULT 0;
+-- next
+-- Existing ticks take the outcome of their stored run. Job states 5 to 7 are the outcomes 2 to 4.
+UPDATE ticks SET
+    outcome = CASE WHEN j.state >= 5 THEN j.state - 3 ELSE 7 END,
+    open_runs = CASE WHEN j.state >= 5 THEN 0 ELSE 1 END,
+    latest_id = j.id, latest_created_ms = j.created_ms, latest_source = 1, latest_started_ms = j.created_ms,
+    run_id = j.id, run_created_ms = j.created_ms, run_source = 1, run_started_ms = j.created_ms,
+    finished_ms = j.finished_at,
+    queue = (SELECT q.name FROM queues AS q WHERE q.id = j.queue_id),
+    message = CASE WHEN j.state = 6 THEN substr(j.finish_message, 1, 200) END,
+    completed_id = CASE WHEN j.state = 5 THEN j.id END,
+    completed_ms = CASE WHEN j.state = 5 THEN j.finished_at END
+FROM jobs AS j WHERE j.id = ticks.job_id;
+-- next
+DROP INDEX ticks_old;
+-- next
+CREATE INDEX ticks_recent ON ticks (fired_at) WHERE is_old = 0;
+-- next
+CREATE INDEX ticks_kept ON ticks (scheduler_id, tick_ms) WHERE is_old = 1;
+-- next
+CREATE INDEX ticks_marked ON ticks (scheduler_id, tick_ms) WHERE is_marked = 1;
+-- next
+-- The runs of a tick other than the schedule's own, which is `ticks.job_id`.
+CREATE TABLE tick_runs (
+    job_id bigint NOT NULL PRIMARY KEY,
+    scheduler_id bigint NOT NULL,
+    tick_ms bigint NOT NULL,
+    source bigint NOT NULL
+);
+-- next
+CREATE INDEX tick_runs_of_tick ON tick_runs (scheduler_id, tick_ms);
+-- next
+-- The number of ticks with each outcome. `day` counts local dates from 1970-01-01.
+CREATE TABLE tick_days (
+    scheduler_id bigint NOT NULL,
+    day bigint NOT NULL,
+    unfinished bigint NOT NULL,
+    completed bigint NOT NULL,
+    failed bigint NOT NULL,
+    cancelled bigint NOT NULL,
+    skipped bigint NOT NULL,
+    missed bigint NOT NULL,
+    is_old bigint NOT NULL DEFAULT 0,
+    PRIMARY KEY (scheduler_id, day)
+);
+-- next
+CREATE INDEX tick_days_by_age ON tick_days (is_old, day);
+-- next
+-- The size of each scheduler's history. `old_rows` counts old records and old days. Scheduler 0 holds the totals.
+CREATE TABLE tick_histories (
+    scheduler_id bigint NOT NULL PRIMARY KEY,
+    old_records bigint NOT NULL,
+    old_rows bigint NOT NULL,
+    kept_jobs bigint NOT NULL,
+    is_deleted bigint NOT NULL DEFAULT 0
+);
+-- next
+CREATE INDEX tick_histories_by_size ON tick_histories (old_rows, scheduler_id);
+-- next
+CREATE INDEX tick_histories_deleted ON tick_histories (scheduler_id) WHERE is_deleted = 1;
+-- next
+-- The histories of the schedulers that have already been deleted.
+INSERT INTO tick_histories (scheduler_id, old_records, old_rows, kept_jobs, is_deleted)
+SELECT DISTINCT scheduler_id, 0, 0, 0, 1 FROM ticks WHERE scheduler_id NOT IN (SELECT id FROM schedulers);
+-- next
+-- The flows that the default retention spares, because they are among their scheduler's latest.
+CREATE TABLE kept_runs (
+    flow_id bigint NOT NULL PRIMARY KEY,
+    scheduler_id bigint NOT NULL,
+    state bigint NOT NULL,
+    job_count bigint NOT NULL
+);
+-- next
+CREATE INDEX kept_runs_of_scheduler ON kept_runs (scheduler_id, flow_id);
+-- next
+-- The newest tick that has given the scheduler a result.
+ALTER TABLE schedulers ADD COLUMN result_tick_ms bigint NOT NULL DEFAULT 0;
+-- next
+UPDATE schedulers SET result_tick_ms = coalesce(last_tick, 0);
+-- next
+-- The scheduler's running or latest repair, as JSON.
+ALTER TABLE schedulers ADD COLUMN repair text COLLATE "C";

@@ -1,0 +1,101 @@
+"""Updates the records of ticks in the transaction that changes their runs (rule 6.15)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.events import Kind
+from anvilmq_broker.domain.jobs.job import Change, Job
+from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource
+from anvilmq_broker.domain.schedules import tick_records
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.domain.state import FinishReason, State
+from anvilmq_broker.store.rows import tick_rows
+from anvilmq_broker.store.rows.tick_rows import Tick, TickWriter
+from anvilmq_broker.store.transaction import Transaction
+
+_RESTORE_PAGE: Final = 500
+_INHERITED_FAILURES: Final = (FinishReason.CHILD_FAILED, FinishReason.CLEANUP_FAILED)
+
+
+def record_changes(tx: Transaction, changes: Sequence[Change]) -> set[int]:
+    """Record the runs that have finished or been retried.
+
+    Return the numbers of those that repeat a tick, because a retry or a repair started them.
+    """
+    runs = [
+        change.job
+        for change in changes
+        if _is_run(change.job) and change.job.terminal != change.before.terminal
+    ]
+    if not runs:
+        return set()
+    ticks = tick_rows.of_jobs(tx.db, [run.number for run in runs])
+    runs = [run for run in runs if run.number in ticks]
+    steps = _failed_steps(tx, runs)
+    writer = TickWriter(tx.db, tx.now_ms)
+    latest: dict[Tick, TickRecord] = {}
+    repeated = set()
+    for run in runs:
+        tick = ticks[run.number]
+        key = (tick.record.scheduler_id, tick.record.tick_ms)
+        before = latest.get(key, tick.record)
+        if run.terminal:
+            step = steps.get(run.number, "")
+            after = tick_records.ended(before, run, tick.source, step, tx.now_ms)
+        else:
+            after = tick_records.started(before, run.ref, TickSource.RETRY, tx.now_ms)
+        writer.save(before, after)
+        latest[key] = replace(after, is_old=0)
+        if after.is_retried or tick.source == TickSource.REPAIR:
+            repeated.add(run.number)
+    writer.flush()
+    return repeated
+
+
+def record_removals(tx: Transaction, jobs: Sequence[Job]) -> None:
+    """Record the unfinished runs among these jobs as cancelled. They must not have been deleted yet."""
+    runs = [job for job in jobs if _is_run(job) and not job.terminal]
+    cancelled = [Change(run, replace(run, state=State.CANCELLED), Kind.REMOVED) for run in runs]
+    record_changes(tx, cancelled)
+
+
+def after_restore(tx: Transaction) -> None:
+    """Make the records agree with a restored database, from which salvage may have dropped runs."""
+    position = (0, 0)
+    while rows := tx.db.run("recount_open_ticks", *position, _RESTORE_PAGE):
+        writer = TickWriter(tx.db, tx.now_ms)
+        for open_runs, *columns in rows:
+            before = TickRecord(*columns)
+            after = replace(before, open_runs=open_runs, is_marked=0)
+            if open_runs < before.open_runs:
+                after = replace(after, outcome=Outcome.UNKNOWN.value)
+            if after != before:
+                writer.save(before, after)
+            position = (before.scheduler_id, before.tick_ms)
+        writer.flush()
+    tx.db.run("flag_restored_ticks")
+
+
+def _is_run(job: Job) -> bool:
+    """Return whether this is a scheduled job or the root of a scheduled flow."""
+    return job.origin is not None and job.level <= 1
+
+
+def _failed_steps(tx: Transaction, runs: Sequence[Job]) -> dict[int, str]:
+    """Return the key of the child that made each flow fail, by the number of its root."""
+    roots = {
+        run.number: run for run in runs if run.finish_reason in _INHERITED_FAILURES and run.level
+    }
+    rows = tx.db.run_each("failed_children_of_runs", sorted(roots)) if roots else []
+    # Optional steps may have failed too, so prefer a child that the root names or quotes.
+    ranked = []
+    for root, child, key, error in rows:
+        run = roots[root]
+        is_named = run.caused_by is not None and run.caused_by.number == child
+        is_quoted = bool(error) and error[: tick_records.MAX_MESSAGE] in run.finish_message
+        ranked.append((is_named, is_quoted, -child, root, key))
+    return {root: key for *_, root, key in sorted(ranked)}

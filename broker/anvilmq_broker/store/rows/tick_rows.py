@@ -1,0 +1,200 @@
+"""Loads and saves the records of ticks, together with their daily counts and the sizes of histories."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import astuple, replace
+
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.schedules import tick_records
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.rows.scheduler_rows import Stored
+
+Tick = tuple[int, int]
+"""A scheduler's ID and the scheduled time."""
+
+TOTALS: Final = 0
+"""The scheduler ID under which `tick_histories` holds the sum of all other rows."""
+_COUNTED: Final = tuple(outcome for outcome in Outcome if outcome is not Outcome.UNKNOWN)
+_PAGE_SIZE: Final = 250
+
+
+class TickOfRun(NamedTuple):
+    """The run that a job is part of, and the record of that run's tick."""
+
+    root: int
+    state: int
+    finished_ms: int | None
+    source: int
+    record: TickRecord
+
+
+def covering(db: Database, ticks: list[Tick]) -> dict[Tick, TickRecord]:
+    """Return the record of each of these ticks that has one. It may be a range."""
+    records = {}
+    for tick_ms, *columns in db.run_rows("covering_ticks", ticks) if ticks else []:
+        record = TickRecord(*columns)
+        records[record.scheduler_id, tick_ms] = record
+    return records
+
+
+def of_jobs(db: Database, numbers: Sequence[int]) -> dict[int, TickOfRun]:
+    """Return the tick of each of these jobs that has one, by job number."""
+    rows = db.run_each("ticks_of_jobs", sorted(set(numbers))) if numbers else []
+    return {
+        number: TickOfRun(root, state, finished_ms, source, TickRecord(*columns))
+        for number, root, state, finished_ms, source, *columns in rows
+    }
+
+
+def newest_first(db: Database, scheduler_id: int, from_ms: int, to_ms: int) -> Iterator[TickRecord]:
+    """Yield the stored records that overlap the period from `from_ms` up to but excluding `to_ms`."""
+    while True:
+        rows = db.run("ticks_before", scheduler_id, to_ms, _PAGE_SIZE)
+        for row in rows:
+            record = TickRecord(*row)
+            if record.end_ms < from_ms:
+                return
+            yield record
+            to_ms = record.tick_ms
+        if len(rows) < _PAGE_SIZE:
+            return
+
+
+def add_run(db: Database, stored: Stored, tick_ms: int, run: JobRef, source: TickSource) -> None:
+    """Record that a backfill or a repair has just created a run for a tick."""
+    writer = TickWriter(db, run.created_ms)
+    record = writer.isolate(stored, tick_ms)
+    writer.save(record, tick_records.started(record, run, source, run.created_ms))
+    writer.flush()
+    db.run("insert_tick_run", run.number, stored.number, tick_ms, source.value)
+
+
+def resize(
+    db: Database,
+    *,
+    records: Mapping[int, int] | None = None,
+    days: Mapping[int, int] | None = None,
+    kept_jobs: Mapping[int, int] | None = None,
+) -> None:
+    """Add to the numbers of old records, old days and kept jobs. Each mapping is by scheduler ID."""
+    changes = [Counter(change or {}) for change in (records, days, kept_jobs)]
+    scheduler_ids = sorted({number for change in changes for number in change})
+    if not scheduler_ids:
+        return
+    for change in changes:
+        change[TOTALS] = change.total()
+    by_records, by_days, by_jobs = changes
+    rows = [
+        (number, by_records[number], by_records[number] + by_days[number], by_jobs[number])
+        for number in (TOTALS, *scheduler_ids)
+    ]
+    db.run_rows("resize_histories", rows)
+
+
+class TickWriter:
+    """Collects changes to records, and saves them with a fixed number of statements."""
+
+    def __init__(self, db: Database, now_ms: int) -> None:
+        self._db = db
+        self._now_ms = now_ms
+        self._first_day = now_ms // tick_records.DAY_MS - retention.TICK_DAYS_KEPT
+        self._started: list[Row] = []
+        self._changed: dict[Tick, TickRecord] = {}
+        self._deleted: list[Tick] = []
+        self._days: defaultdict[tuple[int, int], Counter[Outcome]] = defaultdict(Counter)
+        self._old_records = Counter[int]()
+
+    def add_started(self, stored: Stored, tick_ms: int, run: JobRef) -> None:
+        """Record the schedule's own run for a tick that has no record. This is the usual case."""
+        day = tick_records.day_of(tick_ms, stored.definition.spec.time_zone)
+        self._started.append((stored.number, tick_ms, run.number, day))
+        if day >= self._first_day:
+            self._days[stored.number, day][Outcome.UNFINISHED] += 1
+
+    def save(self, before: TickRecord, after: TickRecord) -> None:
+        """Replace the record of a single tick. It becomes recent again."""
+        self._count(before, -1)
+        self._count(after, 1)
+        if before.is_old:
+            self._old_records[before.scheduler_id] -= 1
+        self._put(after)
+
+    def isolate(self, stored: Stored, tick_ms: int) -> TickRecord:
+        """Return the record of a single tick for `save`, after splitting any range around it."""
+        self.flush()
+        tick = (stored.number, tick_ms)
+        record = covering(self._db, [tick]).get(tick)
+        if record is not None and record.timing is not None:
+            single = tick_records.clip(record, tick_ms, tick_ms)
+            earlier = tick_records.clip(record, record.tick_ms, tick_ms - 1)
+            later = tick_records.clip(record, tick_ms + 1, record.end_ms)
+            self.split(record, [part for part in (earlier, single, later) if part])
+            record = replace(single, is_old=0) if single else None
+        return record or tick_records.blank(stored.number, stored.definition.spec, tick_ms)
+
+    def split(self, record: TickRecord, parts: Sequence[TickRecord]) -> None:
+        """Replace a record with parts that have the same ticks and outcome."""
+        self._deleted.append((record.scheduler_id, record.tick_ms))
+        if record.is_old:
+            self._old_records[record.scheduler_id] -= 1
+        for part in parts:
+            self._put(part)
+
+    def add_ranges(self, ranges: Sequence[TickRecord]) -> None:
+        """Save at most one range for each scheduler, leaving out the times that have a record."""
+        periods = [(one.scheduler_id, one.tick_ms, one.end_ms) for one in ranges]
+        existing = defaultdict[int, list[TickRecord]](list)
+        for row in self._db.run_rows("ticks_within", periods) if periods else []:
+            record = TickRecord(*row)
+            existing[record.scheduler_id].append(record)
+        for period in ranges:
+            first_ms = period.tick_ms
+            for record in sorted(existing[period.scheduler_id], key=lambda one: one.tick_ms):
+                self._add(tick_records.clip(period, first_ms, record.tick_ms - 1))
+                first_ms = record.end_ms + 1
+            self._add(tick_records.clip(period, first_ms, period.end_ms))
+        self.flush()
+
+    def flush(self) -> None:
+        """Write the collected changes."""
+        if self._deleted:
+            self._db.run_rows("delete_ticks", self._deleted)
+        if self._started:
+            self._db.run_rows("insert_ticks", self._started, self._now_ms)
+        if self._changed:
+            self._db.run_rows("put_ticks", [astuple(record) for record in self._changed.values()])
+        days = [
+            (*key, *(counts[outcome] for outcome in _COUNTED))
+            for key, counts in self._days.items()
+            if any(counts.values())
+        ]
+        if days:
+            self._db.run_rows("count_tick_days", days)
+        if self._old_records:
+            resize(self._db, records=self._old_records)
+        self._deleted = []
+        self._started = []
+        self._changed.clear()
+        self._days.clear()
+        self._old_records.clear()
+
+    def _add(self, record: TickRecord | None) -> None:
+        if record is not None:
+            self._count(record, 1)
+            self._put(record)
+
+    def _put(self, record: TickRecord) -> None:
+        recent = replace(record, fired_at=self._now_ms, is_old=0)
+        self._changed[record.scheduler_id, record.tick_ms] = recent
+
+    def _count(self, record: TickRecord, sign: int) -> None:
+        if record.current_outcome is not Outcome.UNKNOWN:
+            for day, count in tick_records.counts_by_day(record, self._first_day):
+                self._days[record.scheduler_id, day][record.current_outcome] += sign * count

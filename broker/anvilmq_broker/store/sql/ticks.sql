@@ -1,0 +1,123 @@
+-- name: covering_ticks
+-- Get the record of each of these times, which may be a range that contains it.
+-- rows: scheduler_id int, tick_ms int
+SELECT :tick_ms, TICK_COLUMNS FROM rows CROSS JOIN ticks AS t
+WHERE t.scheduler_id = :scheduler_id AND t.tick_ms = (
+    SELECT p.tick_ms FROM ticks AS p WHERE p.scheduler_id = :scheduler_id AND p.tick_ms <= :tick_ms
+    ORDER BY p.tick_ms DESC LIMIT 1
+) AND coalesce(t.last_ms, t.tick_ms) >= :tick_ms;
+
+-- name: ticks_within
+-- Get the records that start in each of these periods, and the one before it.
+-- rows: scheduler_id int, first_ms int, until_ms int
+SELECT TICK_COLUMNS FROM rows CROSS JOIN ticks AS t
+WHERE t.scheduler_id = :scheduler_id AND t.tick_ms <= :until_ms AND t.tick_ms >= coalesce((
+    SELECT p.tick_ms FROM ticks AS p WHERE p.scheduler_id = :scheduler_id AND p.tick_ms <= :first_ms
+    ORDER BY p.tick_ms DESC LIMIT 1
+), :first_ms);
+
+-- name: ticks_before
+-- Get a page of a scheduler's records, newest first.
+-- params: scheduler_id int, before int, page small
+SELECT TICK_COLUMNS FROM ticks AS t WHERE t.scheduler_id = :scheduler_id AND t.tick_ms < :before
+ORDER BY t.tick_ms DESC LIMIT :page;
+
+-- name: ticks_of_jobs
+-- For each job that is part of a tick's run, get its root, the root's state, finish time and source, and the record.
+-- A manual trigger has no record, even if its time is that of a tick.
+-- each: id int
+SELECT j.id, r.id, r.state, r.finished_at, coalesce(l.source, 1), TICK_COLUMNS
+FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN jobs AS r ON r.id = coalesce(j.flow_id, j.id)
+LEFT JOIN tick_runs AS l ON l.job_id = r.id
+CROSS JOIN ticks AS t ON t.scheduler_id = coalesce(l.scheduler_id, r.scheduler_id) AND t.tick_ms = r.tick_ms
+WHERE coalesce(l.job_id, t.job_id) = r.id;
+
+-- name: failed_children_of_runs
+-- List the failed children of these roots, with their keys and errors.
+-- each: id int
+SELECT e.parent_id, e.child_id, e.key, j.finish_message
+FROM rows CROSS JOIN edges AS e ON e.parent_id = :id CROSS JOIN jobs AS j ON j.id = e.child_id WHERE j.state + 0 = FAILED;
+
+-- name: insert_ticks
+-- Record ticks that have no record yet, and whose runs the schedule has just started.
+-- params: now_ms int
+-- rows: scheduler_id int, tick_ms int, job_id int, day int
+INSERT INTO ticks (
+    scheduler_id, tick_ms, fired_at, job_id, open_runs, latest_id, latest_created_ms, latest_source, latest_started_ms, day
+) SELECT :scheduler_id, :tick_ms, :now_ms, :job_id, 1, :job_id, :now_ms, 1, :now_ms, :day FROM rows WHERE true;
+
+-- name: put_ticks
+-- Create or replace records.
+-- rows: scheduler_id int, tick_ms int, fired_at int, job_id int, outcome int, is_handled int, is_retried int
+-- rows: open_runs int, latest_id int, latest_created_ms int, latest_source int, latest_started_ms int, run_id int
+-- rows: run_created_ms int, run_source int, run_started_ms int, finished_ms int, queue text, step text
+-- rows: message text, completed_id int, completed_ms int, day int, last_ms int, timing text, is_marked int
+-- rows: is_restored int, is_old int
+INSERT INTO ticks (
+    scheduler_id, tick_ms, fired_at, job_id, outcome, is_handled, is_retried, open_runs, latest_id,
+    latest_created_ms, latest_source, latest_started_ms, run_id, run_created_ms, run_source, run_started_ms,
+    finished_ms, queue, step, message, completed_id, completed_ms, day, last_ms, timing, is_marked, is_restored,
+    is_old
+) SELECT
+    :scheduler_id, :tick_ms, :fired_at, :job_id, :outcome, :is_handled, :is_retried, :open_runs, :latest_id,
+    :latest_created_ms, :latest_source, :latest_started_ms, :run_id, :run_created_ms, :run_source, :run_started_ms,
+    :finished_ms, :queue, :step, :message, :completed_id, :completed_ms, :day, :last_ms, :timing, :is_marked,
+    :is_restored, :is_old
+FROM rows WHERE true
+ON CONFLICT (scheduler_id, tick_ms) DO UPDATE SET
+    fired_at = excluded.fired_at, job_id = excluded.job_id, outcome = excluded.outcome,
+    is_handled = excluded.is_handled, is_retried = excluded.is_retried, open_runs = excluded.open_runs,
+    latest_id = excluded.latest_id, latest_created_ms = excluded.latest_created_ms,
+    latest_source = excluded.latest_source, latest_started_ms = excluded.latest_started_ms,
+    run_id = excluded.run_id, run_created_ms = excluded.run_created_ms, run_source = excluded.run_source,
+    run_started_ms = excluded.run_started_ms, finished_ms = excluded.finished_ms, queue = excluded.queue,
+    step = excluded.step, message = excluded.message, completed_id = excluded.completed_id,
+    completed_ms = excluded.completed_ms, day = excluded.day, last_ms = excluded.last_ms, timing = excluded.timing,
+    is_marked = excluded.is_marked, is_restored = excluded.is_restored, is_old = excluded.is_old;
+
+-- name: delete_ticks
+-- Delete records.
+-- rows: scheduler_id int, tick_ms int
+DELETE FROM ticks WHERE (scheduler_id, tick_ms) IN (SELECT :scheduler_id, :tick_ms FROM rows);
+
+-- name: insert_tick_run
+-- Relate a backfill or a repair's run to its tick.
+-- params: job_id int, scheduler_id int, tick_ms int, source int
+INSERT INTO tick_runs (job_id, scheduler_id, tick_ms, source) VALUES (:job_id, :scheduler_id, :tick_ms, :source);
+
+-- name: delete_tick_runs
+-- Forget the runs of these ticks.
+-- rows: scheduler_id int, tick_ms int
+DELETE FROM tick_runs WHERE job_id IN (
+    SELECT l.job_id FROM rows CROSS JOIN tick_runs AS l ON l.scheduler_id = :scheduler_id AND l.tick_ms = :tick_ms
+);
+
+-- name: count_tick_days
+-- Add to the daily counts.
+-- rows: scheduler_id int, day int, unfinished int, completed int, failed int, cancelled int, skipped int, missed int
+INSERT INTO tick_days (scheduler_id, day, unfinished, completed, failed, cancelled, skipped, missed)
+SELECT :scheduler_id, :day, :unfinished, :completed, :failed, :cancelled, :skipped, :missed FROM rows WHERE true
+ON CONFLICT (scheduler_id, day) DO UPDATE SET
+    unfinished = tick_days.unfinished + excluded.unfinished, completed = tick_days.completed + excluded.completed,
+    failed = tick_days.failed + excluded.failed, cancelled = tick_days.cancelled + excluded.cancelled,
+    skipped = tick_days.skipped + excluded.skipped, missed = tick_days.missed + excluded.missed;
+
+-- name: list_tick_days
+-- Get a scheduler's latest daily counts, newest first.
+-- params: scheduler_id int, page small
+SELECT day, unfinished, completed, failed, cancelled, skipped, missed FROM tick_days
+WHERE scheduler_id = :scheduler_id ORDER BY day DESC LIMIT :page;
+
+-- name: recount_open_ticks
+-- After a restore, get a page of the records that are unfinished or marked, each after its number of unfinished runs.
+-- params: scheduler_id int, tick_ms int, page small
+SELECT (SELECT count(*) FROM jobs AS j WHERE j.id = t.job_id AND j.state + 0 < COMPLETED) + (
+    SELECT count(*) FROM tick_runs AS l CROSS JOIN jobs AS j ON j.id = l.job_id
+    WHERE l.scheduler_id = t.scheduler_id AND l.tick_ms = t.tick_ms AND j.state + 0 < COMPLETED
+), TICK_COLUMNS FROM ticks AS t
+WHERE (t.scheduler_id, t.tick_ms) > (:scheduler_id, :tick_ms) AND (t.open_runs > 0 OR t.is_marked = 1)
+ORDER BY t.scheduler_id, t.tick_ms LIMIT :page;
+
+-- name: flag_restored_ticks
+-- After a restore, flag the ticks that are not done. They may have been repaired since the backup. 2 is completed.
+UPDATE ticks SET is_restored = 1 WHERE outcome <> 2;

@@ -1,0 +1,112 @@
+"""Reads the history of a scheduler's ticks, for `Anvil.ticks` and `anvilmq schedule history`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from datetime import date, datetime
+from typing import Final
+
+import msgspec
+
+from anvilmq.tooling import proto_values, run_times
+from anvilmq.tooling.paging import all_pages
+from anvilmq.tooling.run_times import InvalidOption
+from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+from anvilmq_proto.v1.flow_service_pb2 import RunTime
+
+OUTCOMES: Final = ("unfinished", "completed", "failed", "cancelled", "skipped", "missed", "unknown")
+_PAGE_SIZE: Final = 1_000
+
+ListTicks = Callable[[pb.ListTicksRequest], Awaitable[pb.ListTicksResponse]]
+
+
+class Tick(msgspec.Struct, frozen=True):
+    """One scheduled time, or a range of them that were all skipped or all missed.
+
+    Attributes:
+        tick_at: The scheduled time, or the first one of a range, in the schedule's time zone.
+        last_tick_at: The last time of a range. It equals `tick_at` for one tick.
+        count: The number of ticks.
+        outcome: "unfinished", "completed", "failed", "cancelled", "skipped", "missed" or "unknown".
+        run_id: The ID of the job or flow, which may have been removed since. It is empty if the
+            tick had no run.
+        source: What started the run: "schedule", "backfill", "retry" or "repair".
+        started_at: When the run was created or retried.
+        finished_at: When the run finished.
+        failed_step: The step or child that made a flow fail.
+        message: The first 200 characters of a failure's error, or the cause of a skip.
+        restored: Whether the tick was not done when a backup was restored, and has not run since.
+    """
+
+    tick_at: datetime
+    last_tick_at: datetime
+    count: int
+    outcome: str
+    run_id: str
+    source: str
+    started_at: datetime | None
+    finished_at: datetime | None
+    failed_step: str
+    message: str
+    restored: bool
+
+
+def to_period(start: date | None, end: date | None, time_zone: str) -> tuple[int, int]:
+    """Convert a range to Unix milliseconds. An open end becomes 0.
+
+    Raises:
+        InvalidOption: The range is invalid.
+    """
+    start_ms = 0 if start is None else run_times.to_ms("start", start, time_zone)
+    if end is None:
+        return max(start_ms, 0), 0
+    end_ms = run_times.to_ms("end", end, time_zone)
+    if end_ms <= max(start_ms, 0):
+        earliest = "1970-01-01" if start is None or start_ms < 0 else start.isoformat()
+        problem = f"is exclusive and must be later than {earliest}, got {end.isoformat()}"
+        raise InvalidOption("end", problem)
+    return max(start_ms, 0), end_ms
+
+
+def to_outcomes(names: Iterable[str]) -> list[str]:
+    """Convert outcomes such as "failed" to the names of their enum values.
+
+    Raises:
+        InvalidOption: An outcome is unknown.
+    """
+    values = []
+    for name in names:
+        if name not in OUTCOMES:
+            raise InvalidOption("outcomes", f"must be one of {', '.join(OUTCOMES)}, got {name!r}")
+        values.append(f"TICK_OUTCOME_{name.upper()}")
+    return values
+
+
+async def fetch(call: ListTicks, request: pb.ListTicksRequest) -> AsyncIterator[Tick]:
+    """Yield every tick that matches a request, newest first."""
+    request.page_size = _PAGE_SIZE
+    async for page in all_pages(request, lambda: call(request)):
+        for message in page.ticks:
+            yield read(message, page.time_zone)
+
+
+def read(message: pb.Tick, time_zone: str) -> Tick:
+    """Convert a protobuf tick to a `Tick`."""
+    return Tick(
+        tick_at=local_time(message.at_ms, time_zone),
+        last_tick_at=local_time(message.last_at_ms, time_zone),
+        count=message.count,
+        outcome=proto_values.enum_name(pb.TickOutcome, message.outcome),
+        run_id=message.run_id,
+        source=proto_values.enum_name(pb.TickSource, message.source) if message.source else "",
+        started_at=proto_values.to_datetime(message.started_at_ms),
+        finished_at=proto_values.to_datetime(message.finished_at_ms),
+        failed_step=message.failed_step,
+        message=message.message,
+        restored=message.restored,
+    )
+
+
+def local_time(at_ms: int, time_zone: str) -> datetime:
+    """Return a time in the schedule's zone, or in UTC if that zone is not known here."""
+    return run_times.local_time(RunTime(at_ms=at_ms, time_zone=time_zone))

@@ -1,0 +1,73 @@
+"""Reading a schedule's history from Python."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime
+
+import pytest
+
+from anvilmq import Anvil, Graph, Job, errors, testing
+from anvilmq_broker.gateway import features
+
+START = datetime(2027, 3, 1, tzinfo=UTC)
+
+app = Anvil()
+failing_days: set[int] = set()
+
+
+@app.job(queue="reports", max_attempts=1)
+async def report(job: Job) -> None:
+    if job.tick_at and job.tick_at.day in failing_days:
+        raise ValueError("no data")
+
+
+async def run_three_nights(env: testing.Env) -> None:
+    failing_days.add(2)
+    await app.schedule("nightly", report.spec(), cron="30 2 * * *", time_zone="Europe/Berlin")
+    await env.advance("72h")
+    failing_days.clear()
+
+
+async def test_ticks_are_listed_newest_first_and_filtered() -> None:
+    async with testing.env(app, start=START) as env:
+        await run_three_nights(env)
+        assert [(tick.tick_at.isoformat(), tick.outcome) for tick in await app.ticks("nightly", limit=2)] == [
+            ("2027-03-03T02:30:00+01:00", "completed"),
+            ("2027-03-02T02:30:00+01:00", "failed"),
+        ]
+        [failed] = await app.ticks("nightly", date(2027, 3, 2), outcomes=["failed"])
+        assert (failed.source, failed.message) == ("schedule", "ValueError: no data")
+        preview = await app.backfill("nightly", date(2027, 2, 28), dry_run=True)
+        assert [run.earlier_outcome for run in preview] == ["unknown", "completed", "failed", "completed"]
+        with pytest.raises(ValueError, match="end: is exclusive"):
+            await app.ticks("nightly", date(2027, 3, 2), date(2027, 3, 2))
+
+
+async def test_older_broker_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"tick_history"}))
+    async with testing.env(app, start=START):
+        await app.schedule("nightly", report.spec(), cron="@daily")
+        with pytest.raises(errors.Unimplemented, match="history needs a newer broker"):
+            await app.ticks("nightly")
+
+
+async def test_history_option_keeps_a_number_of_flows() -> None:
+    async with testing.env(app, start=START) as env:
+        flow = report.spec(children={"child": report.spec()})
+        await app.schedule("nightly", flow, cron="30 2 * * *", history=(1, 1))
+        await env.advance("72h")
+        assert [job.created_at.day for job in await env.jobs(report)] == [3, 3]
+        with pytest.raises(TypeError, match="history applies only to a flow"):
+            await app.schedule("single", report.spec(), cron="@daily", history=(1, 1))
+
+
+async def test_failed_graph_names_its_step() -> None:
+    async with testing.env(app, start=START) as env:
+        graph = Graph("billing")
+        graph.step("load", report.spec())
+        await app.schedule("nightly", graph, cron="30 2 * * *")
+        failing_days.add(1)
+        await env.advance("3h")
+        failing_days.clear()
+        [tick] = await app.ticks("nightly")
+        assert (tick.outcome, tick.failed_step) == ("failed", "load")
