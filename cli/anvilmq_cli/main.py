@@ -238,6 +238,7 @@ def _schedules() -> typer.Typer:
     register(group, "history", history.history)
     register(group, "preview", schedules.preview)
     register(group, "run", schedules.run)
+    register(group, "repair", history.repair)
     register(group, "backfill", backfill.backfill)
     register(group, "suspend", schedules.suspend)
     register(group, "resume", schedules.resume)

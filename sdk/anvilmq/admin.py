@@ -451,6 +451,27 @@ class Admin:
         """
         return await self._call(scheduler.ListTicksResponse, request, timeout_s)
 
+    async def repair_scheduler(
+        self, request: scheduler.RepairSchedulerRequest, *, timeout_s: float | None = None
+    ) -> scheduler.RepairSchedulerResponse:
+        """Have the broker run a scheduler's ticks that are not done, or only plan that.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+            RepairRunning: A different repair is running.
+        """
+        return await self._call(scheduler.RepairSchedulerResponse, request, timeout_s)
+
+    async def cancel_repair(
+        self, request: scheduler.CancelRepairRequest, *, timeout_s: float | None = None
+    ) -> scheduler.CancelRepairResponse:
+        """Cancel a scheduler's repair, and let its current run finish.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+        """
+        return await self._call(scheduler.CancelRepairResponse, request, timeout_s)
+
     # Flows and templates
 
     async def upsert_flow_template(

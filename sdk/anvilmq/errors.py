@@ -335,6 +335,12 @@ class JobStateConflict(FailedPrecondition):
     reason = "JOB_STATE"
 
 
+class RepairRunning(FailedPrecondition):
+    """The scheduler is running a different repair."""
+
+    reason = "REPAIR_RUNNING"
+
+
 class KeyHeld(FailedPrecondition):
     """Another job now holds the idempotency key."""
 

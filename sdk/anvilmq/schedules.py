@@ -21,9 +21,12 @@ from anvilmq.admin import BULK_S, CALL_S
 from anvilmq.durations import Duration
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
-from anvilmq.tooling import backfilling, proto_values, tick_history
+from anvilmq.tooling import backfilling, proto_values, repairing, tick_history
 from anvilmq.tooling.backfilling import BackfillRun as BackfillRun  # noqa: PLC0414
 from anvilmq.tooling.paging import all_pages
+from anvilmq.tooling.repairing import PlannedTick as PlannedTick  # noqa: PLC0414
+from anvilmq.tooling.repairing import Repair as Repair  # noqa: PLC0414
+from anvilmq.tooling.repairing import RepairPlan as RepairPlan  # noqa: PLC0414
 from anvilmq.tooling.tick_history import Tick as Tick  # noqa: PLC0414
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
@@ -145,6 +148,23 @@ class TickOptions(TypedDict, total=False):
     limit: int
 
 
+class RepairOptions(TypedDict, total=False):
+    """Options for `Anvil.repair`.
+
+    Attributes:
+        include: The ticks to run in addition to the failed ones: "missed", "skipped", "cancelled",
+            "compensated" or "restored".
+        from_start: Start a new run for every selected tick, which repeats completed steps.
+        keep_going: Continue after a tick fails.
+        dry_run: Return the plan without starting the repair.
+    """
+
+    include: Collection[str]
+    from_start: bool
+    keep_going: bool
+    dry_run: bool
+
+
 class Owner(msgspec.Struct, frozen=True):
     """The Kubernetes resource that manages a scheduler."""
 
@@ -174,6 +194,7 @@ class Scheduler(msgspec.Struct, frozen=True):
         last_success_at: When a run last completed.
         consecutive_failures: The number of failed runs since the last success.
         overdue_at: The time from which the scheduler is overdue unless a run succeeds.
+        repair: The running repair, or one that ended in the last seven days.
         run_count: The number of scheduled runs started.
         skipped_count: The number of runs that the concurrency policy skipped or the broker
             rejected.
@@ -223,6 +244,7 @@ class Scheduler(msgspec.Struct, frozen=True):
     overdue_after: timedelta | None = None
     latest_waits: bool = False
     overdue_at: datetime | None = None
+    repair: Repair | None = None
 
 
 class SchedulePreview(msgspec.Struct, frozen=True):
@@ -377,6 +399,26 @@ async def ticks(
     return records
 
 
+async def repair(
+    client: Client, name: str, start: date, end: date | None, options: RepairOptions
+) -> RepairPlan:
+    """Plan the repair of a scheduler's ticks in a past range, and start it."""
+    _check_known(options, RepairOptions)
+    _check_date("start", start)
+    include = repairing.to_inclusions(_to_names("include", options.get("include", ())))
+    request = pb.RepairSchedulerRequest(name=name, include=include)
+    _write(request, options, _REPAIR_FIELDS)
+    request.from_at_ms, request.to_at_ms = await _to_period(client, name, start, end)
+    repairing.check_start(request.from_at_ms, client.clock.now_ms())
+    return repairing.read_plan(await client.call(pb.RepairSchedulerResponse, request))
+
+
+async def cancel_repair(client: Client, name: str) -> Repair | None:
+    """Cancel a scheduler's repair, and return it."""
+    response = await client.call(pb.CancelRepairResponse, pb.CancelRepairRequest(name=name))
+    return repairing.read(response.repair)
+
+
 async def _to_period(
     client: Client, name: str, start: date | None, end: date | None
 ) -> tuple[int, int]:
@@ -499,6 +541,7 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         else None,
         latest_waits=spec.latest_waits,
         overdue_at=proto_values.to_datetime(message.health.overdue_at_ms),
+        repair=repairing.read(message.health.repair),
         suspended=spec.suspended,
         description=spec.description,
         owner=Owner(owner.kind, owner.namespace, owner.name) if message.HasField("owner") else None,
@@ -562,6 +605,9 @@ _SPEC_FIELDS: Final[dict[str, _Field]] = {
     "latest_waits": ("latest_waits", option_values.flag),
     "suspended": ("suspended", option_values.flag),
     "description": ("description", option_values.text),
+}
+_REPAIR_FIELDS: Final[dict[str, _Field]] = {
+    name: (name, option_values.flag) for name in ("from_start", "keep_going", "dry_run")
 }
 _PREVIEW_FIELDS: Final[dict[str, _Field]] = {
     "after": ("after_at_ms", option_values.instant_ms),

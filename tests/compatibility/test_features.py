@@ -27,6 +27,7 @@ SAFE_TO_IGNORE = {
     **{f"LastRun.failed_{name}": "only the broker sets it" for name in ("count", "flow_id", "reason", "at_ms")},
     "RunHealth.backfill_failures": "only the broker sets it",
     "RunHealth.blocked": "only the broker sets it",
+    "RunHealth.repair": "only the broker sets it",
     "RunHealth.failures": "only the broker sets it",
     **{f"TemplateRuns.{name}": "only the broker sets it" for name in ("uncounted", "waiting", "oldest_waiting_job_id")},
     "RunHealth.overdue": "only the broker sets it",

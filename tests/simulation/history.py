@@ -42,11 +42,23 @@ async def run(seed, database="memory", calls=None):
         try:
             async with asyncio.timeout(300):
                 await Workload(seed, world).run()
+                await visit_stored_names(world)
                 await world.engine.settle()
                 backups.check_backup(world, with_salvage=seed % SALVAGE_EVERY == 0)
                 await finish(world)
         finally:
             await world.engine.stop()
+
+
+async def visit_stored_names(world):
+    """Make the calls that need an existing deduplication ID or scheduler, which few random calls find."""
+    for queue, held in world.select(
+        "SELECT q.name, dedup_id FROM dedup JOIN queues AS q ON q.id = queue_id ORDER BY 1, 2"
+    ):
+        await world.call("GetDeduplication", queue=queue, deduplication_id=held)
+    for (name,) in world.select("SELECT name FROM schedulers ORDER BY id"):
+        await world.call("ListTicks", name=name, day_count=400)
+        await world.call("CancelRepair", name=name)
 
 
 class Workload:

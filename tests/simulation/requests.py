@@ -1,5 +1,6 @@
 """Builds a random request for each unary RPC. A builder returns None if there is nothing to act on."""
 
+from anvilmq_broker.domain.messages.schedulers import ListSchedulers
 from anvilmq_broker.domain.state import State
 from tests.simulation.specs import GROUPS, KEYS, QUEUES, TEMPLATES, VALUES
 
@@ -10,7 +11,7 @@ OWNER = {"kind": "FlowTemplate", "namespace": "shop", "name": "inner", "uid": "1
 WEIGHTS = {"ClaimJobs": 45, "AddJob": 14, "AddFlow": 16, "RetryJobs": 9, "GetJob": 10}
 WEIGHTS |= dict.fromkeys(("RunFlowTemplate", "UpsertFlowTemplate", "UpsertScheduler", "TriggerScheduler"), 4)
 WEIGHTS |= dict.fromkeys(("CancelJob", "CancelFlow", "RetryJob", "RetryFlow", "DecideApproval", "UpdateQueue"), 5)
-WEIGHTS |= dict.fromkeys(("GetScheduler", "SetSchedulerSuspended"), 3)
+WEIGHTS |= dict.fromkeys(("GetScheduler", "SetSchedulerSuspended", "RepairScheduler"), 3)
 """How much more often than the others an RPC is called."""
 
 
@@ -25,6 +26,11 @@ def builders(specs, world):
     def flow(**fields):
         jobs = [job for job in world.jobs.values() if job.flow]
         return {"flow_id": pick(*jobs).flow_id, **fields} if jobs else None
+
+    def scheduler():
+        name = pick(*KEYS)
+        stored = [record.name for record in world.store.query(ListSchedulers(), specs.clock.wall_ms()).schedulers]
+        return stored[0] if stored and name not in stored else name
 
     def done_steps():
         # Only a completed step that was marked as done has a message.
@@ -109,7 +115,14 @@ def builders(specs, world):
         "DeleteScheduler": lambda: {"name": pick(*KEYS)},
         "SetSchedulerSuspended": lambda: {"name": pick(*KEYS), **flags("suspended")},
         "TriggerScheduler": lambda: {"name": pick(*KEYS), "tick_at_ms": pick(0, 0, specs.clock.wall_ms() - 9_000)},
-        "ListTicks": lambda: {"name": pick(*KEYS), "day_count": pick(0, 400)},
+        "ListTicks": lambda: {"name": scheduler(), "day_count": pick(0, 400)},
+        "RepairScheduler": lambda: {
+            "name": pick(*KEYS),
+            "from_at_ms": specs.clock.wall_ms() - 9_000,
+            "include": pick([], [1, 2, 3, 4, 5]),
+            **flags("from_start", "keep_going", "dry_run"),
+        },
+        "CancelRepair": lambda: {"name": scheduler()},
         "PreviewSchedule": lambda: {"schedule": {"every_ms": 1_000}},
         **dict.fromkeys(("GetQueue", "ResetQueue", "PauseQueue", "ResumeQueue", "GetQueueMetrics"), queue),
         **dict.fromkeys(("GetQueueDemand", "ListGroups", "ListReceipts"), queue),

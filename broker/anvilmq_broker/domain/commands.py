@@ -22,6 +22,7 @@ from anvilmq_broker.domain.messages import (
     owners,
     queues,
     receipts,
+    repairs,
     schedulers,
     storage,
     templates,
@@ -59,6 +60,8 @@ SchedulerCommand = (
     | schedulers.DeleteScheduler
     | schedulers.SuspendScheduler
     | schedulers.TriggerScheduler
+    | repairs.RepairScheduler
+    | repairs.CancelRepair
     | schedulers.FireDue
     | schedulers.ReanchorSchedulers
     | owners.ReleaseDefinition
@@ -69,6 +72,7 @@ SchedulerOutcome = (
     | schedulers.SchedulerFound
     | schedulers.TriggeredScheduler
     | schedulers.Reanchored
+    | repairs.PlannedRepair
     | owners.ReleasedDefinition
 )
 Command = (

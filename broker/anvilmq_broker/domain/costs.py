@@ -14,6 +14,7 @@ from anvilmq_broker.domain.messages.flows import (
     RetryFlow,
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob
+from anvilmq_broker.domain.messages.repairs import RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import TriggerScheduler
 from anvilmq_broker.domain.messages.templates import RunTemplate, UpsertTemplate
 
@@ -25,6 +26,7 @@ _OPEN_ENDED: Final = frozenset(
         CancelFlow,
         DeleteJob,
         PlanRetry,
+        RepairScheduler,
         RetryFlow,
         RunTemplate,
         TriggerScheduler,

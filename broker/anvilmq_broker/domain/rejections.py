@@ -26,6 +26,15 @@ def job_not_found(ref: JobRef) -> Rejection:
     )
 
 
+def repair_running(name: str) -> Rejection:
+    return Rejection(
+        "REPAIR_RUNNING",
+        f"scheduler {name!r} is running another repair; wait for it, or cancel it with "
+        f"`anvilmq schedule repair {name} --cancel` and let its current run finish",
+        "name",
+    )
+
+
 def group_not_found(queue: str, group_id: str) -> Rejection:
     message = f"group {group_id!r} not found in queue {queue!r}; it has no unfinished jobs and no settings"
     return Rejection("GROUP_NOT_FOUND", message, "group_id", {"queue": queue, "group_id": group_id})

@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
 from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
+from anvilmq_broker.domain.messages.repairs import RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import (
     FireDue,
     ReanchorSchedulers,
@@ -42,7 +43,7 @@ _CREATES_JOBS: Final = (
     RunTemplate,
     TriggerScheduler,
 )
-_NEEDS_SPACE: Final = (*_CREATES_JOBS, UpsertTemplate, UpsertScheduler, FireDue)
+_NEEDS_SPACE: Final = (*_CREATES_JOBS, UpsertTemplate, UpsertScheduler, RepairScheduler, FireDue)
 _MUST_NOT_BE_LOST: Final = (
     Settle,
     SaveSteps,

@@ -64,5 +64,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "stopped_handlers",
     "safe_retries",
     "tick_history",
+    "repairs",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

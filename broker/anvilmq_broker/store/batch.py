@@ -45,6 +45,7 @@ from anvilmq_broker.domain.messages.maintenance import (
 from anvilmq_broker.domain.messages.owners import ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import ApplyQueue, LimitQueue, ResetQueue, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
+from anvilmq_broker.domain.messages.repairs import CancelRepair, RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
     FireDue,
@@ -86,7 +87,7 @@ from anvilmq_broker.store.handlers.running import (
     settlements,
     suspects,
 )
-from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, ticks
+from anvilmq_broker.store.handlers.schedulers import definitions, queue_removal, repairs, ticks
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER
 from anvilmq_broker.store.rows import bookkeeping
@@ -149,6 +150,8 @@ _HANDLERS: dict[type, Handler] = {
     DeleteScheduler: _each(definitions.delete),
     SuspendScheduler: _each(definitions.suspend),
     TriggerScheduler: _each(ticks.trigger),
+    RepairScheduler: _each(repairs.start),
+    CancelRepair: _each(repairs.cancel),
     FireDue: ticks.fire_due,
     ReanchorSchedulers: _each(definitions.reanchor),
     ReleaseDefinition: _each(definitions.release),

@@ -340,11 +340,10 @@ def flows_of(jobs: Sequence[Job]) -> tuple[JobRef, ...]:
 
 
 def ticks_of(definition: Scheduler) -> Ticks:
-    """Return the effect that sets this scheduler's timer."""
+    """Return the effect that sets this scheduler's timer. A repair makes it due at once."""
     due = scheduler.due_ms(definition)
-    return Ticks(
-        definition.uid, due, scheduler_status(due, definition.suspended, definition.problem_reason)
-    )
+    status = scheduler_status(due, definition.suspended, definition.problem_reason)
+    return Ticks(definition.uid, 0 if definition.is_repairing else due, status)
 
 
 def scheduler_status(due_ms: int | None, suspended: bool, problem_reason: str) -> str:

@@ -59,10 +59,12 @@ def recover(
 
 
 def _timer(due_ms: int | None, definition: Scheduler) -> protocol.Ticks:
-    """Return a scheduler's timer. It is due at once if new time zone data has moved the next tick."""
+    """Return a scheduler's timer. A repair, or a tick that new time zone data has moved, makes it due."""
     status = protocol.scheduler_status(due_ms, definition.suspended, definition.problem_reason)
     has_moved = scheduler.realigned(definition) is not definition
-    return protocol.Ticks(definition.uid, 0 if has_moved else due_ms, status)
+    return protocol.Ticks(
+        definition.uid, 0 if has_moved or definition.is_repairing else due_ms, status
+    )
 
 
 def _load_cache(db: Database, engine_row: Row) -> Cache:

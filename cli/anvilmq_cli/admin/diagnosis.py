@@ -26,7 +26,8 @@ from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest, Queue
-from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import ListSchedulersRequest, Scheduler
+from anvilmq_proto.v1.types_pb2 import REPAIR_STATE_RUNNING, REPAIR_STATE_STOPPED
 
 _MAX_CLOCK_SKEW_MS: Final = 2_000
 _MIN_FREE_BYTES: Final = 256 << 20
@@ -297,6 +298,22 @@ async def _check_queues(admin: Admin) -> AsyncIterator[Finding]:
         yield _group_wait_warning(queue)
 
 
+def _check_repairs(schedulers: list[Scheduler]) -> Iterator[Finding]:
+    """Report the repairs that have stopped, and those that run while their schedule is overdue."""
+    stopped = [one.name for one in schedulers if one.health.repair.state == REPAIR_STATE_STOPPED]
+    running = [one for one in schedulers if one.health.repair.state == REPAIR_STATE_RUNNING]
+    if stopped:
+        remedy = (
+            "Run `anvilmq schedule get NAME` to see the cause. Then repeat the repair, or dismiss "
+            "it with `anvilmq schedule repair NAME --cancel`."
+        )
+        yield Finding("repairs", "warning", f"a repair has stopped: {_list_names(stopped)}", remedy)
+    if overdue := [one.name for one in running if one.health.overdue]:
+        remedy = "Run `anvilmq schedule get NAME` to see what the repair is waiting for."
+        detail = f"overdue during a repair: {_list_names(overdue)}"
+        yield Finding("repairs", "warning", detail, remedy)
+
+
 def _blocked_job_warning(queue: Queue) -> Finding:
     """Return the warning for a queue with a job that is on hold, or is running but blocked."""
     blocked = queue.blocked
@@ -320,13 +337,19 @@ def _group_wait_warning(queue: Queue) -> Finding:
 
 
 async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
-    unhealthy = [
-        scheduler.name
+    schedulers = [
+        scheduler
         async for page in pages(
             admin.list_schedulers, ListSchedulersRequest(), lambda page: page.schedulers, None
         )
         for scheduler in page.schedulers
-        if set(health.scheduler_conditions(scheduler)) - {"suspended"}
+    ]
+    for finding in _check_repairs(schedulers):
+        yield finding
+    unhealthy = [
+        scheduler.name
+        for scheduler in schedulers
+        if set(health.scheduler_conditions(scheduler)) - {"suspended", "repair_stopped"}
     ]
     if unhealthy:
         remedy = "Run `anvilmq schedule get NAME` to see the cause."

@@ -1,9 +1,10 @@
-"""The `anvilmq schedule history` command."""
+"""The `anvilmq schedule history` and `anvilmq schedule repair` commands."""
 
 from __future__ import annotations
 
-from typing import Annotated, Unpack
+from typing import Annotated, TypedDict, Unpack
 
+from anvilmq_cli import exits
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import times
@@ -51,6 +52,76 @@ async def history(
         None if end is None else times.date_or_time("--to", end),
         _split(outcomes),
         flags,
+    )
+
+
+class RepairFlags(TypedDict):
+    """Options that say what a repair runs."""
+
+    start: Annotated[str | None, option("--from DATE", _FROM_HELP)]
+    end: End
+    include: Annotated[
+        list[str] | None,
+        option(
+            "--include KIND",
+            "Also run the ticks that are missed, skipped, cancelled, compensated or restored. "
+            "Repeat it or use commas for several.",
+        ),
+    ]
+    from_start: Annotated[
+        bool,
+        option("--from-start", "Start a new run for every tick, which repeats completed steps."),
+    ]
+    keep_going: Annotated[bool, option("--keep-going", "Continue after a tick fails.")]
+    dry_run: Annotated[bool, option("--dry-run", "Show the plan without starting the repair.")]
+
+
+async def repair(
+    cli: Cli,
+    name: Name,
+    *,
+    cancel: Annotated[
+        bool,
+        option(
+            "--cancel",
+            "Cancel the running repair and let its current run finish, or dismiss a stopped one.",
+        ),
+    ] = False,
+    yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,
+    **flags: Unpack[RepairFlags],
+) -> None:
+    """Run a schedule's failed run times again, oldest first and one at a time.
+
+    Shows a plan and asks for confirmation. The broker then does the work, so the command returns at once, and
+    `anvilmq schedule get` shows the progress. Times that are done are never run again. The repair stops at its first
+    failure.
+
+    \b
+    anvilmq schedule repair nightly-report --from 2026-03-01 --include missed
+    """
+    from anvilmq_cli.schedules import schedule_repair
+    from anvilmq_proto.v1.scheduler_service_pb2 import RepairSchedulerRequest
+
+    if cancel:
+        if any(flags.values()):
+            raise exits.UsageError("--cancel", "cannot be combined with the options of a repair")
+        await schedule_repair.cancel(cli, name)
+        return
+    if flags["start"] is None:
+        raise exits.UsageError("--from", "is required, such as --from 2026-03-01")
+    request = RepairSchedulerRequest(
+        name=name,
+        from_start=flags["from_start"],
+        keep_going=flags["keep_going"],
+        dry_run=flags["dry_run"],
+    )
+    await schedule_repair.run(
+        cli,
+        request,
+        times.date_or_time("--from", flags["start"]),
+        None if flags["end"] is None else times.date_or_time("--to", flags["end"]),
+        _split(flags["include"]),
+        ask=not yes,
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq.tooling import job_reasons, proto_values, time_text
+from anvilmq.tooling import job_reasons, proto_values, repairing, time_text
 from anvilmq.tooling.health import scheduler_conditions
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.printer import View
@@ -116,6 +116,7 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
             else slot_wait,
         ),
         ("Blocked", job_reasons.describe_blocked(health.blocked)),
+        ("Repair", repairing.describe(health.repair, schedule.time_zone)),
         ("Overdue from", time_text.relative(health.overdue_at_ms, now_ms)),
         (
             "Runs",
@@ -173,7 +174,7 @@ def _result(scheduler: pb.Scheduler) -> str:
     conditions = [
         name for name in scheduler_conditions(scheduler) if name not in ("cannot_run", "suspended")
     ]
-    if conditions and conditions[0] in ("blocked", "no_worker", "overdue"):
+    if conditions and conditions[0] in ("blocked", "no_worker", "overdue", "repair_stopped"):
         return conditions[0].replace("_", " ")
     return _last_result(scheduler)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-from anvilmq.tooling import health, job_reasons
+from anvilmq.tooling import health, job_reasons, repairing
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group, Queue
@@ -119,6 +119,9 @@ def of_scheduler(scheduler: Scheduler) -> Status:
             return Status("failing", "danger", f"The last {runs} failed. {results.last_message}")
         case ["overdue"]:
             return Status("overdue", "danger", "No run has succeeded within the expected time.")
+        case ["repair_stopped"]:
+            progress = repairing.describe(results.repair, scheduler.spec.schedule.time_zone)
+            return Status("repair_stopped", "warning", f"Its repair has {progress}.")
         case ["cancelled"]:
             return Status(
                 "cancelled", "warning", f"The last run was cancelled. {results.last_message}"

@@ -216,6 +216,8 @@ def _predicate(change: Change) -> str:
         return "will lose its data when it next restarts"
     if change.topic in _BROKER_PREDICATES:
         return _BROKER_PREDICATES[change.topic]
+    if change.topic is Topic.REPAIR:
+        return "has a repair that stopped before every tick was done"
     if change.topic is Topic.FAILED_RUNS:
         if kind == model.FLOW_RUN:
             return "has failed"

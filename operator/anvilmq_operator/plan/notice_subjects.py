@@ -14,12 +14,14 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from anvilmq.tooling import repairing
 from anvilmq.tooling.proto_values import enum_name
 from anvilmq_operator import conditions, model
 from anvilmq_operator.reasons import WAITING, Condition, Reason, Status
 from anvilmq_proto.v1 import system_service_pb2, types_pb2
 
 BACKFILL_FAILED: Final = "BackfillFailed"
+REPAIR_STOPPED: Final = "RepairStopped"
 _CAUSED_BY_USER: Final = (Reason.RUN_CANCELLED, Reason.CANCELLED, Reason.AWAITING_SLOT)
 """These follow from a user's own action or limit, so they need no notice."""
 
@@ -106,6 +108,7 @@ class Subject(msgspec.Struct, frozen=True):
             does not.
         stuck: A run of a template or FlowRun that cannot progress.
         is_stuck_known: Whether the broker has been asked for such runs since the operator started.
+        stopped_repair: A scheduler's repair, if it has stopped at a failure.
     """
 
     key: model.Key
@@ -115,6 +118,7 @@ class Subject(msgspec.Struct, frozen=True):
     other_failure: Failure | None = None
     stuck: Problem | None = None
     is_stuck_known: bool = False
+    stopped_repair: Failure | None = None
 
     @property
     def problems(self) -> tuple[Problem, ...]:
@@ -157,6 +161,7 @@ def with_failures(subject: Subject, definition: system_service_pb2.Definition) -
             subject,
             scheduled_failure=_counted(Reason.RUN_FAILED, definition.health.failures),
             other_failure=_counted(BACKFILL_FAILED, definition.health.backfill_failures),
+            stopped_repair=_stopped_repair(definition.health.repair),
         )
     # A template's count of failed runs is part of its `last_run`.
     last = definition.last_run
@@ -165,6 +170,15 @@ def with_failures(subject: Subject, definition: system_service_pb2.Definition) -
     )
     return replace(
         subject, other_failure=_counted(enum_name(types_pb2.FinishReason, last.failed_reason), runs)
+    )
+
+
+def _stopped_repair(repair: types_pb2.Repair) -> Failure | None:
+    if repair.state != types_pb2.REPAIR_STATE_STOPPED:
+        return None
+    message = f"Its repair has {repairing.describe(repair)}."
+    return Failure(
+        REPAIR_STOPPED, repair.finished_at_ms, str(repair.started_at_ms), message=message
     )
 
 

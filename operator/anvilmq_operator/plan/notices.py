@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq_operator import conditions, model
-from anvilmq_operator.plan.notice_subjects import Failure, Health, Problem, Reading, Subject
+from anvilmq_operator.plan.notice_subjects import Failure, Health, Problem, Subject
 from anvilmq_operator.reasons import Reason
 
 MAX_AGE_MS: Final = 3_600_000
@@ -37,6 +37,7 @@ class Topic(Enum):
     DATA = auto()
     HOLD = auto()
     BACKUP = auto()
+    REPAIR = auto()
     CERTIFICATE = auto()
 
 
@@ -55,6 +56,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         hold: The mark of its latest hold after a restore that was reported.
         backup: The mark of its latest series of failed backups that was reported.
         certificate: The mark of its latest expiring certificate that was reported.
+        repair: The mark of a scheduler's latest stopped repair that was reported.
         error: Why the notices of a Broker's namespace cannot be sent.
     """
 
@@ -68,6 +70,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     data: str = ""
     hold: str = ""
     backup: str = ""
+    repair: str = ""
     certificate: str = ""
     error: str = ""
 
@@ -182,11 +185,11 @@ def _failed_runs(subject: Subject, record: Record, situation: Situation) -> Chan
     )
 
 
-def _once(topic: Topic, field: str, select: Callable[[Reading], Failure | None]) -> _Rule:
+def _once(topic: Topic, field: str, select: Callable[[Subject], Failure | None]) -> _Rule:
     """Return a rule that reports each failure once. `field` names its mark in the Record."""
 
     def rule(subject: Subject, record: Record, _situation: Situation) -> Change | None:
-        failure = select(subject.reading)
+        failure = select(subject)
         if failure is None or failure.mark == getattr(record, field):
             return None
         updates = {field: failure.mark}
@@ -297,11 +300,12 @@ _RULES: Final[Mapping[Topic, _Rule]] = {
     Topic.TEST: _test,
     Topic.HEALTH: _health,
     Topic.FAILED_RUNS: _failed_runs,
-    Topic.UPGRADE: _once(Topic.UPGRADE, "upgrade", lambda reading: reading.failed_upgrade),
-    Topic.DATA: _once(Topic.DATA, "data", lambda reading: reading.lost_data),
-    Topic.HOLD: _once(Topic.HOLD, "hold", lambda reading: reading.restore_hold),
-    Topic.BACKUP: _once(Topic.BACKUP, "backup", lambda reading: reading.failing_backups),
+    Topic.UPGRADE: _once(Topic.UPGRADE, "upgrade", lambda subject: subject.reading.failed_upgrade),
+    Topic.DATA: _once(Topic.DATA, "data", lambda subject: subject.reading.lost_data),
+    Topic.HOLD: _once(Topic.HOLD, "hold", lambda subject: subject.reading.restore_hold),
+    Topic.BACKUP: _once(Topic.BACKUP, "backup", lambda subject: subject.reading.failing_backups),
+    Topic.REPAIR: _once(Topic.REPAIR, "repair", lambda subject: subject.stopped_repair),
     Topic.CERTIFICATE: _once(
-        Topic.CERTIFICATE, "certificate", lambda reading: reading.expiring_certificate
+        Topic.CERTIFICATE, "certificate", lambda subject: subject.reading.expiring_certificate
     ),
 }

@@ -41,6 +41,22 @@ class TickSource(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TICK_SOURCE_BACKFILL: _ClassVar[TickSource]
     TICK_SOURCE_RETRY: _ClassVar[TickSource]
     TICK_SOURCE_REPAIR: _ClassVar[TickSource]
+
+class RepairInclusion(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    REPAIR_INCLUSION_UNSPECIFIED: _ClassVar[RepairInclusion]
+    REPAIR_INCLUSION_MISSED: _ClassVar[RepairInclusion]
+    REPAIR_INCLUSION_SKIPPED: _ClassVar[RepairInclusion]
+    REPAIR_INCLUSION_CANCELLED: _ClassVar[RepairInclusion]
+    REPAIR_INCLUSION_COMPENSATED: _ClassVar[RepairInclusion]
+    REPAIR_INCLUSION_RESTORED: _ClassVar[RepairInclusion]
+
+class RepairAction(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    REPAIR_ACTION_UNSPECIFIED: _ClassVar[RepairAction]
+    REPAIR_ACTION_NONE: _ClassVar[RepairAction]
+    REPAIR_ACTION_RETRY: _ClassVar[RepairAction]
+    REPAIR_ACTION_START: _ClassVar[RepairAction]
 CONCURRENCY_POLICY_UNSPECIFIED: ConcurrencyPolicy
 CONCURRENCY_POLICY_ALLOW: ConcurrencyPolicy
 CONCURRENCY_POLICY_FORBID: ConcurrencyPolicy
@@ -63,6 +79,16 @@ TICK_SOURCE_SCHEDULE: TickSource
 TICK_SOURCE_BACKFILL: TickSource
 TICK_SOURCE_RETRY: TickSource
 TICK_SOURCE_REPAIR: TickSource
+REPAIR_INCLUSION_UNSPECIFIED: RepairInclusion
+REPAIR_INCLUSION_MISSED: RepairInclusion
+REPAIR_INCLUSION_SKIPPED: RepairInclusion
+REPAIR_INCLUSION_CANCELLED: RepairInclusion
+REPAIR_INCLUSION_COMPENSATED: RepairInclusion
+REPAIR_INCLUSION_RESTORED: RepairInclusion
+REPAIR_ACTION_UNSPECIFIED: RepairAction
+REPAIR_ACTION_NONE: RepairAction
+REPAIR_ACTION_RETRY: RepairAction
+REPAIR_ACTION_START: RepairAction
 
 class Schedule(_message.Message):
     __slots__ = ("cron", "every_ms", "offset_ms", "time_zone", "start_at_ms", "end_at_ms", "limit", "jitter_ms")
@@ -390,3 +416,63 @@ class ListTicksResponse(_message.Message):
     days: _containers.RepeatedCompositeFieldContainer[TickDay]
     time_zone: str
     def __init__(self, ticks: _Optional[_Iterable[_Union[Tick, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., days: _Optional[_Iterable[_Union[TickDay, _Mapping]]] = ..., time_zone: _Optional[str] = ...) -> None: ...
+
+class RepairSchedulerRequest(_message.Message):
+    __slots__ = ("name", "from_at_ms", "to_at_ms", "include", "from_start", "keep_going", "dry_run")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    FROM_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    TO_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_FIELD_NUMBER: _ClassVar[int]
+    FROM_START_FIELD_NUMBER: _ClassVar[int]
+    KEEP_GOING_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    from_at_ms: int
+    to_at_ms: int
+    include: _containers.RepeatedScalarFieldContainer[RepairInclusion]
+    from_start: bool
+    keep_going: bool
+    dry_run: bool
+    def __init__(self, name: _Optional[str] = ..., from_at_ms: _Optional[int] = ..., to_at_ms: _Optional[int] = ..., include: _Optional[_Iterable[_Union[RepairInclusion, str]]] = ..., from_start: bool = ..., keep_going: bool = ..., dry_run: bool = ...) -> None: ...
+
+class PlannedTick(_message.Message):
+    __slots__ = ("tick", "action", "steps", "reason")
+    TICK_FIELD_NUMBER: _ClassVar[int]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    tick: Tick
+    action: RepairAction
+    steps: _containers.RepeatedScalarFieldContainer[str]
+    reason: str
+    def __init__(self, tick: _Optional[_Union[Tick, _Mapping]] = ..., action: _Optional[_Union[RepairAction, str]] = ..., steps: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class RepairSchedulerResponse(_message.Message):
+    __slots__ = ("ticks", "omitted_count", "selected_count", "repair", "existing", "trigger_ids", "time_zone")
+    TICKS_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SELECTED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_FIELD_NUMBER: _ClassVar[int]
+    EXISTING_FIELD_NUMBER: _ClassVar[int]
+    TRIGGER_IDS_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    ticks: _containers.RepeatedCompositeFieldContainer[PlannedTick]
+    omitted_count: int
+    selected_count: int
+    repair: _types_pb2.Repair
+    existing: bool
+    trigger_ids: _containers.RepeatedScalarFieldContainer[str]
+    time_zone: str
+    def __init__(self, ticks: _Optional[_Iterable[_Union[PlannedTick, _Mapping]]] = ..., omitted_count: _Optional[int] = ..., selected_count: _Optional[int] = ..., repair: _Optional[_Union[_types_pb2.Repair, _Mapping]] = ..., existing: bool = ..., trigger_ids: _Optional[_Iterable[str]] = ..., time_zone: _Optional[str] = ...) -> None: ...
+
+class CancelRepairRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class CancelRepairResponse(_message.Message):
+    __slots__ = ("repair",)
+    REPAIR_FIELD_NUMBER: _ClassVar[int]
+    repair: _types_pb2.Repair
+    def __init__(self, repair: _Optional[_Union[_types_pb2.Repair, _Mapping]] = ...) -> None: ...

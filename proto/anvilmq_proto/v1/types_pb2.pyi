@@ -157,6 +157,14 @@ class UpsertOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     UPSERT_OUTCOME_UPDATED: _ClassVar[UpsertOutcome]
     UPSERT_OUTCOME_UNCHANGED: _ClassVar[UpsertOutcome]
     UPSERT_OUTCOME_STALE_GENERATION: _ClassVar[UpsertOutcome]
+
+class RepairState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    REPAIR_STATE_UNSPECIFIED: _ClassVar[RepairState]
+    REPAIR_STATE_RUNNING: _ClassVar[RepairState]
+    REPAIR_STATE_COMPLETED: _ClassVar[RepairState]
+    REPAIR_STATE_STOPPED: _ClassVar[RepairState]
+    REPAIR_STATE_CANCELLED: _ClassVar[RepairState]
 JOB_STATE_UNSPECIFIED: JobState
 JOB_STATE_WAITING: JobState
 JOB_STATE_DELAYED: JobState
@@ -266,6 +274,11 @@ UPSERT_OUTCOME_CREATED: UpsertOutcome
 UPSERT_OUTCOME_UPDATED: UpsertOutcome
 UPSERT_OUTCOME_UNCHANGED: UpsertOutcome
 UPSERT_OUTCOME_STALE_GENERATION: UpsertOutcome
+REPAIR_STATE_UNSPECIFIED: RepairState
+REPAIR_STATE_RUNNING: RepairState
+REPAIR_STATE_COMPLETED: RepairState
+REPAIR_STATE_STOPPED: RepairState
+REPAIR_STATE_CANCELLED: RepairState
 
 class WaitInfo(_message.Message):
     __slots__ = ("reason", "holder_job_id", "holder_worker_id", "since_at_ms", "until_at_ms", "jobs_ahead", "pending_children", "by_group", "holder_state", "checkpoints", "steps", "unread", "share_holder_job_ids")
@@ -836,7 +849,7 @@ class JobLogLine(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., level: _Optional[str] = ..., line: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class RunHealth(_message.Message):
-    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms", "overdue", "failures", "backfill_failures")
+    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms", "overdue", "failures", "backfill_failures", "repair")
     LAST_RESULT_FIELD_NUMBER: _ClassVar[int]
     LAST_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LAST_SUCCESS_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -847,6 +860,7 @@ class RunHealth(_message.Message):
     OVERDUE_FIELD_NUMBER: _ClassVar[int]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     BACKFILL_FAILURES_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_FIELD_NUMBER: _ClassVar[int]
     last_result: JobState
     last_message: str
     last_success_at_ms: int
@@ -857,7 +871,36 @@ class RunHealth(_message.Message):
     overdue: bool
     failures: FailedRuns
     backfill_failures: FailedRuns
-    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ...) -> None: ...
+    repair: Repair
+    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ...) -> None: ...
+
+class Repair(_message.Message):
+    __slots__ = ("state", "tick_count", "completed_count", "failed_count", "passed_count", "tick_at_ms", "run_id", "waits_for", "failure", "failed_tick_at_ms", "started_at_ms", "finished_at_ms")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    TICK_COUNT_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FAILED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    PASSED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    TICK_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    FAILED_TICK_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    state: RepairState
+    tick_count: int
+    completed_count: int
+    failed_count: int
+    passed_count: int
+    tick_at_ms: int
+    run_id: str
+    waits_for: str
+    failure: str
+    failed_tick_at_ms: int
+    started_at_ms: int
+    finished_at_ms: int
+    def __init__(self, state: _Optional[_Union[RepairState, str]] = ..., tick_count: _Optional[int] = ..., completed_count: _Optional[int] = ..., failed_count: _Optional[int] = ..., passed_count: _Optional[int] = ..., tick_at_ms: _Optional[int] = ..., run_id: _Optional[str] = ..., waits_for: _Optional[str] = ..., failure: _Optional[str] = ..., failed_tick_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ...) -> None: ...
 
 class FailedRuns(_message.Message):
     __slots__ = ("count", "job_id", "failed_at_ms")

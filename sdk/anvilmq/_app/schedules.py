@@ -19,6 +19,9 @@ from anvilmq.schedules import (
     BackfillOptions,
     BackfillRun,
     PreviewOptions,
+    Repair,
+    RepairOptions,
+    RepairPlan,
     ScheduleOptions,
     SchedulePreview,
     Scheduler,
@@ -234,6 +237,62 @@ class ScheduleCalls(AppConnection):
         """Blocking version of `ticks`, for code that is not running in an event loop."""
         forbid_on_loop("ticks")
         return self.client.run(schedules.ticks, name, start, end, options).result()
+
+    async def repair(
+        self, name: str, start: date, end: date | None = None, **options: Unpack[RepairOptions]
+    ) -> RepairPlan:
+        """Have the broker run a scheduler's failed ticks again, oldest first and one at a time.
+
+        The call returns at once, and `Scheduler.repair` shows the progress. A tick that is done is
+        never run. The repair stops at its first failure. Repeating the call while it runs returns
+        the same repair.
+
+        Args:
+            name: The scheduler name.
+            start: The start of the range. A date or a naive datetime is in the schedule's time
+                zone.
+            end: The end of the range, which is excluded. Defaults to now.
+            **options: What to run, such as `include=["missed"]`. See `RepairOptions`.
+
+        Returns:
+            What the repair does with each tick.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+            RepairRunning: A different repair is running.
+            InvalidArgument: The range has more than 10,000 ticks to repair.
+            Unimplemented: The broker is too old to repair.
+            ValueError: The range or an option is invalid.
+        """
+        return await self.client.run(schedules.repair, name, start, end, options)
+
+    def repair_sync(
+        self, name: str, start: date, end: date | None = None, **options: Unpack[RepairOptions]
+    ) -> RepairPlan:
+        """Blocking version of `repair`, for code that is not running in an event loop."""
+        forbid_on_loop("repair")
+        return self.client.run(schedules.repair, name, start, end, options).result()
+
+    async def cancel_repair(self, name: str) -> Repair | None:
+        """Cancel a scheduler's repair, and let its current run finish.
+
+        This also dismisses a repair that has stopped, so that it is no longer reported as a problem.
+
+        Args:
+            name: The scheduler name.
+
+        Returns:
+            The repair, or None if the scheduler has never had one.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+        """
+        return await self.client.run(schedules.cancel_repair, name)
+
+    def cancel_repair_sync(self, name: str) -> Repair | None:
+        """Blocking version of `cancel_repair`, for code that is not running in an event loop."""
+        forbid_on_loop("cancel_repair")
+        return self.client.run(schedules.cancel_repair, name).result()
 
     async def preview(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
         """Compute the next fire times of a schedule without storing it.

@@ -58,6 +58,7 @@ _FIELDS_OF_FEATURE: Final = {
         ListJobLogsRequest.skip GetChildrenValuesRequest.omit_values""",
     "redrive": "QueueConfig.dead_letter_expired",
     "removed_handlers": "CancelJobRequest.handler_removed",
+    "repairs": "RepairSchedulerRequest.name CancelRepairRequest.name",
     "retention_counts": "JobPolicy.keep_completed JobPolicy.keep_failed SettleJobsRequest.retention",
     "retry_plans": "RetryFlowRequest.done_steps PlanRetryRequest.flow PlanRetryRequest.job",
     "run_limits": "FlowTemplate.concurrency",
@@ -89,6 +90,10 @@ _DESCRIPTIONS: Final = {
         "a dry run of a retry",
     ),
     "anvilmq.v1.ListTicksRequest.name": "a schedule's history",
+    **dict.fromkeys(
+        ("anvilmq.v1.RepairSchedulerRequest.name", "anvilmq.v1.CancelRepairRequest.name"),
+        "repairing a schedule",
+    ),
     "message_id": "sending a message",
     "result_json": "a graph's own result",
     "all": "a list of conditions",

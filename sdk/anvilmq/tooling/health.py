@@ -23,7 +23,14 @@ QueueCondition = Literal[
     "group_held",
 ]
 SchedulerCondition = Literal[
-    "cannot_run", "suspended", "blocked", "no_worker", "failing", "overdue", "cancelled"
+    "cannot_run",
+    "suspended",
+    "blocked",
+    "no_worker",
+    "failing",
+    "overdue",
+    "repair_stopped",
+    "cancelled",
 ]
 
 SLOW_WAIT_MS: Final = 5 * 60_000
@@ -69,6 +76,7 @@ def scheduler_conditions(scheduler: Scheduler) -> list[SchedulerCondition]:
         "no_worker": bool(health.unserved_queue),
         "failing": health.consecutive_failures > 0,
         "overdue": health.overdue,
+        "repair_stopped": health.repair.state == types.REPAIR_STATE_STOPPED,
         "cancelled": health.last_result == types.JOB_STATE_CANCELLED,
     }
     return [condition for condition, applies in conditions.items() if applies]

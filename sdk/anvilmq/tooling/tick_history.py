@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from datetime import date, datetime
 from typing import Final
 
@@ -74,11 +74,18 @@ def to_outcomes(names: Iterable[str]) -> list[str]:
     Raises:
         InvalidOption: An outcome is unknown.
     """
+    return to_enum_names("outcomes", names, OUTCOMES, "TICK_OUTCOME")
+
+
+def to_enum_names(
+    option: str, names: Iterable[str], known: Sequence[str], prefix: str
+) -> list[str]:
+    """Convert an option's lower-case values to the names of enum values, or raise InvalidOption."""
     values = []
     for name in names:
-        if name not in OUTCOMES:
-            raise InvalidOption("outcomes", f"must be one of {', '.join(OUTCOMES)}, got {name!r}")
-        values.append(f"TICK_OUTCOME_{name.upper()}")
+        if name not in known:
+            raise InvalidOption(option, f"must be one of {', '.join(known)}, got {name!r}")
+        values.append(f"{prefix}_{name.upper()}")
     return values
 
 

@@ -129,3 +129,22 @@ def test_history_and_a_later_preview_show_the_outcomes(shell, broker, complete):
     preview = shell.run(f"{COMMAND} --dry-run")
     assert [row.split()[-1] for row in preview.lines[1:]] == ["completed", "failed", "completed"]
     assert "2 of these times already completed" in preview.err
+
+
+@rule("6.17")
+def test_repair_shows_its_plan_asks_and_can_be_cancelled(shell, broker, complete):
+    broker.before("WaitJob", complete, lambda: broker.fail(broker.claim("q")), complete)
+    shell.run(f"{COMMAND} --yes")
+    repair = "schedule repair nightly --from 2025-03-30"
+    assert shell.run(f"{repair} --dry-run").lines == [
+        "TICK OUTCOME ACTION",
+        f"{TICKS[1]} failed retry report",
+        f"{TICKS[2]} completed none (it is done)",
+    ]
+    assert shell.run(repair, stdin="n\n", tty=True).code == 1
+    assert shell.run(f"{repair} --to 2025-03-01").code == 2
+    assert shell.run(f"{repair} --include everything").code == 2
+    assert shell.run(f"{repair} --yes -o json").json["repair"]["state"] == "REPAIR_STATE_RUNNING"
+    assert "is already running, 0 of 1 ticks completed" in shell.run(f"{repair} --yes").err
+    assert any(line.startswith("Repair") for line in shell.run("schedule get nightly").lines)
+    assert "is cancelled" in shell.run("schedule repair nightly --cancel").err

@@ -116,9 +116,14 @@ IN_QUEUE_Q: dict[str, Message] = {
     "SchedulerService/DeleteScheduler": scheduler_service_pb2.DeleteSchedulerRequest(name="nightly"),
     "SchedulerService/SetSchedulerSuspended": scheduler_service_pb2.SetSchedulerSuspendedRequest(name="nightly"),
     "SchedulerService/ListTicks": scheduler_service_pb2.ListTicksRequest(name="nightly"),
+    "SchedulerService/CancelRepair": scheduler_service_pb2.CancelRepairRequest(name="nightly"),
+    "SchedulerService/RepairScheduler": scheduler_service_pb2.RepairSchedulerRequest(name="nightly"),
     "SchedulerService/TriggerScheduler": scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"),
 }
 """A request on queue q for each implemented RPC that involves a queue."""
+
+ALSO_NEEDED = {"SchedulerService/RepairScheduler": ("produce",)}
+"""The scopes that a call needs in addition to one of those in its rule."""
 
 BY_LEASE: dict[str, Message] = {
     "WorkerService/SettleJobs": worker_service_pb2.SettleJobsRequest(
@@ -298,7 +303,9 @@ async def test_token_without_required_scope_is_rejected(with_scopes, path: str) 
 
 @pytest.mark.parametrize("name", IN_QUEUE_Q)
 async def test_scope_for_another_queue_is_rejected_without_writing(with_scopes, name: str) -> None:
-    harness = await with_scopes(**{scope: ["other", "qq*"] for scope in rule_of(name).scopes})
+    harness = await with_scopes(
+        **{scope: ["other", "qq*"] for scope in (*rule_of(name).scopes, *ALSO_NEEDED.get(name, ()))}
+    )
     async with populated(harness, name):
         before = harness.store.export()
         error = await harness.rejection(name, IN_QUEUE_Q[name], metadata=BEARER)
@@ -310,10 +317,20 @@ async def test_scope_for_another_queue_is_rejected_without_writing(with_scopes, 
 @pytest.mark.parametrize("name", IN_QUEUE_Q)
 async def test_any_accepted_scope_authorizes_the_call(with_scopes, name: str) -> None:
     for scope in rule_of(name).scopes:
-        harness = await with_scopes(**{scope: ["q*"]})
+        harness = await with_scopes(**{granted: ["q*"] for granted in (scope, *ALSO_NEEDED.get(name, ()))})
         async with populated(harness, name):
             await harness.call(name, IN_QUEUE_Q[name], metadata=BEARER)
         assert harness.link.sent
+
+
+@rule("6.17")
+@pytest.mark.parametrize("grants", [{}, {"produce": ["other"]}])
+async def test_repair_also_needs_to_add_jobs_to_the_queue(with_scopes, grants) -> None:
+    name = "SchedulerService/RepairScheduler"
+    harness = await with_scopes(admin=["*"], **grants)
+    async with populated(harness, name):
+        error = await harness.rejection(name, IN_QUEUE_Q[name], metadata=BEARER)
+    assert error.reason == "SCOPE_MISSING"
 
 
 @pytest.mark.parametrize("name", BY_LEASE)

@@ -20,7 +20,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.notice_bodies import Format
 from anvilmq_operator.render.tokens import encoded
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
-from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import RepairSchedulerRequest, TriggerSchedulerRequest
 from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ReportProgressRequest
 from tests.unit.operator_.harness import make_scheduler
 from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, resync, work
@@ -330,6 +330,20 @@ async def test_failure_between_two_successes_is_reported_once_even_across_a_rest
     team.restart()
     await team.check_health()
     assert await team.after(10) == []
+
+
+async def test_stopped_repair_is_reported_once(team):
+    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await apply(team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT})
+    await team.trigger(FAIL, tick_at_ms=CHRISTMAS_EVE_MS)
+    await team.admin.repair_scheduler(RepairSchedulerRequest(name="nightly"))
+    await team.after(1)
+    await work(team.admin, FAIL)
+    for _ in range(3):
+        await team.after(60)
+        await team.check_health()
+    await team.after(60)
+    assert sum(request.body["text"].count("(RepairStopped)") for request in team.requests) == 1
 
 
 async def test_failed_backfill_names_its_day_and_step_and_never_counts_as_recovered(team):

@@ -32,6 +32,7 @@ from anvilmq_broker.domain.messages.maintenance import EndRestartGraces, FollowC
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
+from anvilmq_broker.domain.messages.repairs import CancelRepair, Inclusion, RepairOptions, RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
     FireDue,
@@ -498,10 +499,17 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
     store.settle(complete(store.start("kept")))
     store.query(ListTicks("kept", day_count=5))
     yield "record missed ticks, a failure and its retry"
+    store.send(RepairScheduler("kept", RepairOptions(0, include=(Inclusion.MISSED,))))
+    store.send(FireDue([uid], store.now_ms))
+    store.settle(complete(store.start("kept")))
+    store.send(CancelRepair("kept"))
+    yield "repair a missed tick, cancel"
     database = store.store.database
     database.begin()
     database.run_each("jobs_of_kept_runs", [delivery.number])
     database.run_each("failed_children_of_runs", [delivery.number])
+    database.run_each("unpin_flows", [delivery.number])
+    database.run("runs_of_marked_ticks", 99, 1)
     database.run_each("release_kept_runs", [delivery.number])
     database.run_each("oldest_kept_ticks", [99], 5)
     database.run("longest_histories", 5)

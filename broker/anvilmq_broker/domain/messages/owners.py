@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from anvilmq_broker.domain.messages.common import Blocked, JobRef, Value
+from anvilmq_broker.domain.messages.repairs import Repair
 from anvilmq_broker.domain.state import DefinitionType, StateOrZero
 
 
@@ -64,6 +65,7 @@ class RunHealth(Value, frozen=True):
     blocked: Blocked | None = None
     failures: FailedRuns | None = None
     backfill_failures: FailedRuns | None = None
+    repair: Repair | None = None
 
 
 class LastRun(Value, frozen=True):

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
 class Outcome(IntEnum):
-    """What became of a tick. The values are stored, and equal those of the API."""
+    """The outcome of a tick. The values are stored, and equal those of the API."""
 
     UNFINISHED = 1
     COMPLETED = 2
@@ -22,7 +22,7 @@ class Outcome(IntEnum):
 
 
 class TickSource(IntEnum):
-    """What started a tick's run. The values are stored, and equal those of the API."""
+    """The origin of a tick's run. The values are stored, and equal those of the API."""
 
     SCHEDULE = 1
     BACKFILL = 2

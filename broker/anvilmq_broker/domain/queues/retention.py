@@ -26,6 +26,8 @@ MAX_JOBS_OF_KEPT_RUNS: Final = 100_000
 """The total size of those flows in a broker."""
 ENDED_SCHEDULER_MS: Final = 7 * _DAY
 """How long a scheduler that has ended still counts as failing or overdue (rule 6.10)."""
+ENDED_REPAIR_MS: Final = 7 * _DAY
+"""How long a repair is reported after it has ended (rule 6.17)."""
 TRIGGERS_MS: Final = _DAY
 """How long a manual trigger's `run_key` is remembered."""
 FOREVER_MS: Final = 1 << 52

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.repairs import Repair
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import localtime, schedule
 from anvilmq_broker.domain.state import CatchUp
@@ -38,6 +39,7 @@ class Scheduler(msgspec.Struct, frozen=True):
         next_tick_ms: The next tick before jitter is applied, or None if there is none.
         problem_reason: Why the scheduler cannot create runs. Empty if it is healthy.
         last_is_flow: Whether `last_run` is the root of a flow.
+        repair: The running or latest repair.
     """
 
     uid: str
@@ -58,6 +60,11 @@ class Scheduler(msgspec.Struct, frozen=True):
     problem_reason: str = ""
     problem_message: str = ""
     last_is_flow: bool = False
+    repair: Repair | None = None
+
+    @property
+    def is_repairing(self) -> bool:
+        return self.repair is not None and self.repair.is_active
 
 
 class Plan(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource, TickView
+from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules import localtime, schedule, scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import State
@@ -48,6 +49,7 @@ class TickRecord(msgspec.Struct, frozen=True):
         is_marked: Whether a repair has yet to deal with the tick.
         is_restored: Whether the tick was not done at a restore, and has not run since.
         is_old: Whether the record is kept by count, and no longer by time.
+        was_rejected: Whether someone rejected an approval of the run that decided `outcome`.
     """
 
     scheduler_id: int
@@ -78,6 +80,7 @@ class TickRecord(msgspec.Struct, frozen=True):
     is_marked: int = 0
     is_restored: int = 0
     is_old: int = 0
+    was_rejected: int = 0
 
     @property
     def current_outcome(self) -> Outcome:
@@ -118,7 +121,9 @@ def started(record: TickRecord, run: JobRef, source: TickSource, now_ms: int) ->
     )
 
 
-def ended(record: TickRecord, run: Job, source: int, step: str, now_ms: int) -> TickRecord:
+def ended(
+    record: TickRecord, run: Job, source: int, now_ms: int, *, step: str, was_rejected: bool
+) -> TickRecord:
     """Record that a run has finished, or is being removed unfinished. `source` is what created it."""
     record = replace(record, open_runs=max(record.open_runs - 1, 0))
     outcome = _OUTCOMES.get(run.state, Outcome.CANCELLED)
@@ -140,6 +145,7 @@ def ended(record: TickRecord, run: Job, source: int, step: str, now_ms: int) -> 
         step=step if has_failed else None,
         message=run.finish_message[:MAX_MESSAGE] if has_failed else None,
         is_restored=0,
+        was_rejected=int(was_rejected),
     )
 
 
@@ -225,8 +231,8 @@ def counts_by_day(record: TickRecord, first_day: int) -> Iterator[tuple[int, int
         after_ms = until_ms
 
 
-def view(record: TickRecord, *, may_read_run: bool) -> TickView:
-    """Convert a record to its query result."""
+def view(record: TickRecord, allowed: list[str] | None) -> TickView:
+    """Convert a record to its query result for a caller who may read these queues."""
     summary = TickView(record.tick_ms, record.end_ms, count(record), record.current_outcome)
     if record.open_runs:
         return replace(
@@ -237,7 +243,7 @@ def view(record: TickRecord, *, may_read_run: bool) -> TickView:
         )
     if record.outcome == Outcome.UNKNOWN:
         return summary
-    if may_read_run:
+    if record.queue is None or queue_scope.allowed(record.queue, allowed):
         summary = replace(summary, failed_step=record.step or "", message=record.message or "")
     return replace(
         summary,

@@ -161,6 +161,8 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "SetSchedulerSuspended": Rule(ADMIN, QueueCheck.STORED),
         "TriggerScheduler": Rule(ADD, QueueCheck.STORED),
         "ListTicks": Rule(READ, QueueCheck.STORED),
+        "RepairScheduler": Rule(ADMIN, QueueCheck.STORED),
+        "CancelRepair": Rule(ADMIN, QueueCheck.STORED),
         "PreviewSchedule": Rule(READ, QueueCheck.ANYWHERE),
     },
     "EventService": {

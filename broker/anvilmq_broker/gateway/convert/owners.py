@@ -11,6 +11,7 @@ from anvilmq_broker.domain.messages.owners import DefinitionRecord, Owner, RunHe
 from anvilmq_broker.domain.state import DefinitionType
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import blocked_message, format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.repairs import repair_message
 from anvilmq_broker.gateway.errors import (
     invalid,
     required,
@@ -84,6 +85,7 @@ def health_message(health: RunHealth) -> types_pb2.RunHealth:
         overdue=health.overdue,
         failures=asdict(health.failures) if health.failures else None,
         backfill_failures=asdict(health.backfill_failures) if health.backfill_failures else None,
+        repair=repair_message(health.repair),
     )
 
 

@@ -1,9 +1,19 @@
-"""The SchedulerService handlers for the history of ticks."""
+"""The SchedulerService handlers for the history of ticks and its repair."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import date
+from enum import IntEnum
+from typing import TypeVar
 
+from anvilmq_broker.domain.messages.repairs import (
+    CancelRepair,
+    Inclusion,
+    PlannedRepair,
+    RepairOptions,
+    RepairScheduler,
+)
 from anvilmq_broker.domain.messages.tick_history import (
     DayCounts,
     ListTicks,
@@ -14,11 +24,15 @@ from anvilmq_broker.domain.messages.tick_history import (
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.gateway import validate
+from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.repairs import repair_message
 from anvilmq_broker.gateway.convert.schedulers import parse_scheduler_name
 from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+
+E = TypeVar("E", bound=IntEnum)
 
 
 async def list_ticks(
@@ -30,7 +44,7 @@ async def list_ticks(
         parse_scheduler_name(request.name),
         from_ms,
         context.pages.position(request, int) or to_ms,
-        tuple({_parse_outcome(value) for value in request.outcomes}),
+        _parse_enums(Outcome, request.outcomes, "outcomes"),
         validate.page_size(request.page_size),
         validate.number(request.day_count, "day_count", 0, retention.TICK_DAYS_KEPT),
         call.allowed,
@@ -44,6 +58,53 @@ async def list_ticks(
     )
 
 
+async def repair_scheduler(
+    context: Context, call: Call, request: pb.RepairSchedulerRequest
+) -> pb.RepairSchedulerResponse:
+    """Plan a repair, and start it unless this is a dry run."""
+    call.caller.require_any(access.ADD)
+    from_ms, to_ms = _parse_period(request.from_at_ms, request.to_at_ms)
+    if from_ms > (now_ms := context.clock.wall_ms()):
+        problem = f"must not be in the future, got {from_ms} when the broker's time is {now_ms}"
+        raise invalid("from_at_ms", problem)
+    include = _parse_enums(Inclusion, request.include, "include")
+    command = RepairScheduler(
+        parse_scheduler_name(request.name),
+        RepairOptions(from_ms, to_ms, include, request.from_start, request.keep_going),
+        request.dry_run,
+        may_retry=call.allowed,
+        may_add=call.caller.patterns(access.ADD),
+    )
+    result = await context.submit(command, PlannedRepair)
+    ticks = [
+        pb.PlannedTick(
+            tick=_tick_message(planned.tick),
+            action=proto_enum(planned.action),
+            steps=planned.steps,
+            reason=planned.reason,
+        )
+        for planned in result.ticks
+    ]
+    return pb.RepairSchedulerResponse(
+        ticks=ticks,
+        omitted_count=result.omitted,
+        selected_count=result.selected,
+        repair=repair_message(result.repair),
+        existing=result.existing,
+        trigger_ids=[format_job_id(run) for run in result.triggers],
+        time_zone=result.time_zone,
+    )
+
+
+async def cancel_repair(
+    context: Context, call: Call, request: pb.CancelRepairRequest
+) -> pb.CancelRepairResponse:
+    """Cancel a scheduler's repair."""
+    command = CancelRepair(parse_scheduler_name(request.name), call.allowed)
+    result = await context.submit(command, PlannedRepair)
+    return pb.CancelRepairResponse(repair=repair_message(result.repair))
+
+
 def _parse_period(from_at_ms: int, to_at_ms: int) -> tuple[int, int]:
     from_ms = validate.instant(from_at_ms, "from_at_ms")
     to_ms = validate.instant(to_at_ms, "to_at_ms")
@@ -52,11 +113,12 @@ def _parse_period(from_at_ms: int, to_at_ms: int) -> tuple[int, int]:
     return from_ms, to_ms
 
 
-def _parse_outcome(value: int) -> Outcome:
-    try:
-        return Outcome(value)
-    except ValueError:
-        raise invalid("outcomes", f"must contain only known outcomes, got {value}") from None
+def _parse_enums(kind: type[E], values: Iterable[int], field: str) -> tuple[E, ...]:
+    """Return the distinct values in order, so that equal requests compare as equal."""
+    distinct = set(values)
+    if unknown := distinct - set(kind):
+        raise invalid(field, f"must contain only known values, got {min(unknown)}")
+    return tuple(kind(value) for value in sorted(distinct))
 
 
 def _tick_message(tick: TickView) -> pb.Tick:

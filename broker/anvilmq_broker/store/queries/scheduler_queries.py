@@ -68,12 +68,19 @@ def get_scheduler(
 def _recent_runs(
     cache: Cache, db: Database, scheduler_id: int, last_run: JobRef | None
 ) -> list[JobRecord]:
+    return records.summaries(
+        cache, db, recent_run_numbers(db, scheduler_id, last_run)[:_RECENT_RUNS]
+    )
+
+
+def recent_run_numbers(db: Database, scheduler_id: int, last_run: JobRef | None) -> list[int]:
+    """Return the runs of a scheduler's latest ticks and manual triggers, newest first."""
     numbers = {last_run.number} if last_run else set()
     for statement in ("recent_ticks", "recent_triggers"):
         numbers.update(
             number for (number,) in db.run(statement, scheduler_id, _RECENT_RUNS) if number
         )
-    return records.summaries(cache, db, sorted(numbers, reverse=True)[:_RECENT_RUNS])
+    return sorted(numbers, reverse=True)
 
 
 def record(db: Database, definition: Scheduler, now_ms: int) -> SchedulerRecord:

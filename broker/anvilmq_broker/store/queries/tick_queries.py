@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.tick_history import DayCounts, ListTicks, TickPage, TickView
-from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules import localtime, schedule, tick_records
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.db.protocol import Database
@@ -29,8 +28,7 @@ def list_ticks(db: Database, query: ListTicks, now_ms: int) -> TickPage | Reject
             next_ms = record.end_ms + 1
             break
         if not query.outcomes or record.current_outcome in query.outcomes:
-            may_read_run = record.queue is None or queue_scope.allowed(record.queue, query.allowed)
-            ticks.append(tick_records.view(record, may_read_run=may_read_run))
+            ticks.append(tick_records.view(record, query.allowed))
     rows = db.run("list_tick_days", stored.number, query.day_count) if query.day_count else []
     # A count is negative if a tick changed after its day had been pruned.
     days = [DayCounts(day, *(max(count, 0) for count in counts)) for day, *counts in rows]

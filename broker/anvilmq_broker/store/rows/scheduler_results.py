@@ -8,9 +8,11 @@ from typing import Final
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job
 from anvilmq_broker.domain.messages.owners import FailedRuns, RunHealth
+from anvilmq_broker.domain.messages.repairs import Repair
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.rows import scheduler_rows
 
 _MAX_NODES: Final = 200
 """Number of a flow's nodes to check for waiting jobs."""
@@ -25,7 +27,9 @@ def record(db: Database, finished: list[Job], repeated: set[int], now_ms: int) -
     the runs that retry or repair a tick, which cannot replace the result of a newer one.
     """
     schedulers = {job.origin.number for job in finished if job.origin and job.number in repeated}
-    newest_ticks = dict(db.run_each("get_result_ticks", sorted(schedulers))) if schedulers else {}
+    newest_ticks: dict[int, int] = {}
+    if schedulers:
+        newest_ticks.update(db.run_each("get_result_ticks", sorted(schedulers)))
     # By scheduler number: the last state, its message, the time of the last success, and the
     # failures since then.
     results: dict[int, tuple[int, str, int, int]] = {}
@@ -91,6 +95,14 @@ def _failed_runs(count: int | None, job_id: str, failed_ms: int) -> FailedRuns |
     return FailedRuns(count, job_id, failed_ms) if count else None
 
 
+def _current_repair(encoded: str | None, now_ms: int) -> Repair | None:
+    """Return a scheduler's repair, unless it ended too long ago to be reported."""
+    repair = scheduler_rows.decode_repair(encoded)
+    if repair is None or repair.is_active:
+        return repair
+    return repair if repair.finished_ms >= now_ms - retention.ENDED_REPAIR_MS else None
+
+
 def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     """Return the health of the named schedulers that exist.
 
@@ -110,7 +122,7 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
             waiting[name].add(queue)
     health = {}
     for row in db.run_rows("get_scheduler_results", rows, now_ms - retention.ENDED_SCHEDULER_MS):
-        name, result, message, success_ms, consecutive_failures, overdue_ms, *counters = row
+        repair, name, result, message, success_ms, consecutive_failures, overdue_ms, *counters = row
         health[name] = RunHealth(
             result,
             message,
@@ -122,5 +134,6 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
             # Each half of `counters` has a count, and the job ID and time of the latest failure.
             failures=_failed_runs(*counters[:3]),
             backfill_failures=_failed_runs(*counters[3:]),
+            repair=_current_repair(repair, now_ms),
         )
     return health

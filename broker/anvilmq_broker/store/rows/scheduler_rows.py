@@ -9,6 +9,7 @@ import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.owners import Owner
+from anvilmq_broker.domain.messages.repairs import Repair
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import overdue, scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -38,7 +39,7 @@ def to_stored(row: Row) -> Stored:
     (
         number, uid, name, suspended, anchor_ms, next_tick, last_tick, last_job_id, last_job_created_ms, run_count,
         skipped_count, missed_count, problem_reason, problem_message, created_ms, updated_ms, content_hash, owner,
-        packed_spec, last_is_flow,
+        packed_spec, last_is_flow, repair,
     ) = row  # fmt: skip
     reason, message, spec = problem_reason or "", problem_message or "", _UNREADABLE
     try:
@@ -67,8 +68,20 @@ def to_stored(row: Row) -> Stored:
         problem_reason=reason,
         problem_message=message,
         last_is_flow=bool(last_is_flow),
+        repair=decode_repair(repair),
     )
     return Stored(number, definition)
+
+
+def decode_repair(encoded: str | None) -> Repair | None:
+    """Decode the `repair` column."""
+    return msgspec.json.decode(encoded, type=Repair) if encoded else None
+
+
+def set_repair(db: Database, stored: Stored, repair: Repair) -> Stored:
+    """Store a scheduler's repair, which the other functions do not save."""
+    db.run("set_repair", stored.number, msgspec.json.encode(repair).decode())
+    return Stored(stored.number, msgspec.structs.replace(stored.definition, repair=repair))
 
 
 def insert(db: Database, definition: Scheduler) -> Stored:

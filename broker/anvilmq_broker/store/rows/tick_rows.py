@@ -14,6 +14,7 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import tick_records
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.rows import approval_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 
 Tick = tuple[int, int]
@@ -51,6 +52,15 @@ def of_jobs(db: Database, numbers: Sequence[int]) -> dict[int, TickOfRun]:
         number: TickOfRun(root, state, finished_ms, source, TickRecord(*columns))
         for number, root, state, finished_ms, source, *columns in rows
     }
+
+
+def rejected_runs(db: Database, roots: Sequence[int]) -> set[int]:
+    """Return those of these flows in which someone has rejected an approval."""
+    if not roots:
+        return set()
+    flows: dict[int, int] = dict(db.run_each("cancelled_jobless_nodes", sorted(set(roots))))
+    decisions = approval_rows.decisions(db, sorted(flows))
+    return {flows[number] for number, decision in decisions.items() if not decision.approved}
 
 
 def newest_first(db: Database, scheduler_id: int, from_ms: int, to_ms: int) -> Iterator[TickRecord]:

@@ -32,14 +32,14 @@ END
 -- The columns that scheduler_rows.to_stored reads.
 s.id, s.uid, s.name, s.suspended, s.anchor_ms, s.next_tick, s.last_tick, s.last_job_id, s.last_job_created_ms, s.run_count,
     s.skipped_count, s.missed_count, s.problem_reason, s.problem_message, s.created_ms, s.updated_ms, c.content_hash, c.owner,
-    c.spec, s.last_is_flow
+    c.spec, s.last_is_flow, s.repair
 
 -- define: TICK_COLUMNS
 -- The fields of a TickRecord, in order.
 t.scheduler_id, t.tick_ms, t.fired_at, t.job_id, t.outcome, t.is_handled, t.is_retried, t.open_runs, t.latest_id,
     t.latest_created_ms, t.latest_source, t.latest_started_ms, t.run_id, t.run_created_ms, t.run_source,
     t.run_started_ms, t.finished_ms, t.queue, t.step, t.message, t.completed_id, t.completed_ms, t.day, t.last_ms,
-    t.timing, t.is_marked, t.is_restored, t.is_old
+    t.timing, t.is_marked, t.is_restored, t.is_old, t.was_rejected
 
 -- define: ENDED_AT
 -- If the scheduler `s` has ended, the time of its last tick or failure. Otherwise it is NULL.
@@ -71,7 +71,14 @@ retain_completed_ms = NULL, retain_failed_ms = NULL, keep_completed = NULL, keep
 -- define: IS_NEEDED
 -- Whether a finished job has a parent that has not completed, or is halting its group. Either way it may be retried.
 -- The jobs of a flow in a scheduler's history are needed too. Once pinned, each stays until its parent is deleted.
-((jobs.flow_id IS NOT NULL AND EXISTS (
+-- So are the runs of a tick that a repair has marked.
+((jobs.tick_ms IS NOT NULL AND coalesce((
+    SELECT t.is_marked FROM ticks AS t
+    WHERE t.scheduler_id = jobs.scheduler_id AND t.tick_ms = jobs.tick_ms AND t.job_id = coalesce(jobs.flow_id, jobs.id)
+), (
+    SELECT t.is_marked FROM tick_runs AS l CROSS JOIN ticks AS t ON t.scheduler_id = l.scheduler_id AND t.tick_ms = l.tick_ms
+    WHERE l.job_id = coalesce(jobs.flow_id, jobs.id)
+), 0) = 1) OR (jobs.flow_id IS NOT NULL AND EXISTS (
     SELECT 1 FROM edges AS e CROSS JOIN jobs AS p ON p.id = e.parent_id WHERE e.child_id = jobs.id
     AND (p.state <> COMPLETED OR (jobs.scheduler IS NOT NULL AND (
         jobs.pinned = 1 OR (SELECT r.retain_completed_ms FROM jobs AS r WHERE r.id = jobs.flow_id) = HISTORY_MS

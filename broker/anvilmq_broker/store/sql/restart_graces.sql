@@ -14,4 +14,4 @@ DELETE FROM restart_graces WHERE token IN (SELECT :token FROM rows);
 
 -- name: delete_all_restart_graces
 -- Delete the grace periods of earlier restarts.
-DELETE FROM restart_graces;
+DELETE FROM restart_graces WHERE true;

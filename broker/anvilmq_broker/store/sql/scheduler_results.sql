@@ -34,7 +34,7 @@ FROM rows WHERE schedulers.name = :name;
 -- Get the results of these schedulers' runs.
 -- params: ended_before int
 -- rows: name text
-SELECT s.name, s.last_result, s.last_message, s.last_success_ms,
+SELECT s.repair, s.name, s.last_result, s.last_message, s.last_success_ms,
     CASE WHEN ENDED_AT < :ended_before THEN 0 ELSE s.consecutive_failures END,
     CASE WHEN ENDED_AT < :ended_before THEN 0 ELSE coalesce(s.expected_tick + s.overdue_after_ms, 0) END,
     s.failed_count, s.failed_job_id, s.failed_ms, s.backfill_failed_count, s.backfill_failed_job_id, s.backfill_failed_ms

@@ -77,10 +77,12 @@ WHERE s.queue = :queue AND s.queue IS NOT NULL AND c.owner IS NOT NULL ORDER BY 
 DELETE FROM schedulers WHERE id = :id;
 
 -- name: open_runs
--- List the unfinished jobs of these schedulers. The last column is 1 for one that runs after its run is cancelled.
+-- List the unfinished jobs of these schedulers. The last columns are 1 for one that runs after its run is cancelled,
+-- and the number of its run.
 -- rows: scheduler_id int
 SELECT j.scheduler_id, j.id, j.created_ms, j.starts,
-    CASE WHEN j.traits & FLAG_COMPENSATES <> 0 OR (j.traits & FLAG_CLEANUP <> 0 AND j.cancel_requested = 0) THEN 1 ELSE 0 END
+    CASE WHEN j.traits & FLAG_COMPENSATES <> 0 OR (j.traits & FLAG_CLEANUP <> 0 AND j.cancel_requested = 0) THEN 1 ELSE 0 END,
+    coalesce(j.flow_id, j.id)
 FROM rows CROSS JOIN jobs AS j
 WHERE j.scheduler_id = :scheduler_id AND j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN);
 
@@ -130,7 +132,7 @@ SELECT j.state, DUE_AT FROM jobs AS j WHERE j.id = :id AND j.created_ms = :creat
 -- name: recent_ticks
 -- List the jobs that a scheduler's latest ticks created.
 -- params: scheduler_id int, page small
-SELECT job_id FROM ticks WHERE scheduler_id = :scheduler_id ORDER BY tick_ms DESC LIMIT :page;
+SELECT coalesce(job_id, latest_id) FROM ticks WHERE scheduler_id = :scheduler_id ORDER BY tick_ms DESC LIMIT :page;
 
 -- name: recent_triggers
 -- List the jobs of a scheduler's manual runs. They are the latest ones if the run keys start with a timestamp.

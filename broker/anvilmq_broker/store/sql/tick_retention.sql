@@ -137,5 +137,5 @@ RETURNING queue_id, state, prune_at;
 -- name: jobs_of_kept_runs
 -- Select the jobs that are part of a kept run whose root still exists.
 -- each: id int
-SELECT j.id FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN kept_runs AS k ON k.flow_id = j.flow_id + 0
+SELECT j.id FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN kept_runs AS k ON k.flow_id = coalesce(j.flow_id, 0)
 CROSS JOIN jobs AS r ON r.id = k.flow_id;

@@ -24,12 +24,14 @@ ORDER BY t.tick_ms DESC LIMIT :page;
 
 -- name: ticks_of_jobs
 -- For each job that is part of a tick's run, get its root, the root's state, finish time and source, and the record.
--- A manual trigger has no record, even if its time is that of a tick.
+-- A manual trigger has no record, even if its time is that of a tick. The subquery keeps PostgreSQL from reading
+-- `ticks` before it knows the scheduler.
 -- each: id int
 SELECT j.id, r.id, r.state, r.finished_at, coalesce(l.source, 1), TICK_COLUMNS
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN jobs AS r ON r.id = coalesce(j.flow_id, j.id)
 LEFT JOIN tick_runs AS l ON l.job_id = r.id
-CROSS JOIN ticks AS t ON t.scheduler_id = coalesce(l.scheduler_id, r.scheduler_id) AND t.tick_ms = r.tick_ms
+CROSS JOIN ticks AS t ON t.tick_ms = r.tick_ms
+    AND t.scheduler_id = coalesce((SELECT o.scheduler_id FROM tick_runs AS o WHERE o.job_id = r.id), r.scheduler_id)
 WHERE coalesce(l.job_id, t.job_id) = r.id;
 
 -- name: failed_children_of_runs
@@ -52,17 +54,18 @@ INSERT INTO ticks (
 -- rows: open_runs int, latest_id int, latest_created_ms int, latest_source int, latest_started_ms int, run_id int
 -- rows: run_created_ms int, run_source int, run_started_ms int, finished_ms int, queue text, step text
 -- rows: message text, completed_id int, completed_ms int, day int, last_ms int, timing text, is_marked int
--- rows: is_restored int, is_old int
+-- rows: is_restored int, is_old int, was_rejected int
 INSERT INTO ticks (
     scheduler_id, tick_ms, fired_at, job_id, outcome, is_handled, is_retried, open_runs, latest_id,
     latest_created_ms, latest_source, latest_started_ms, run_id, run_created_ms, run_source, run_started_ms,
     finished_ms, queue, step, message, completed_id, completed_ms, day, last_ms, timing, is_marked, is_restored,
-    is_old
+    is_old, was_rejected
 ) SELECT
     :scheduler_id, :tick_ms, :fired_at, :job_id, :outcome, :is_handled, :is_retried, :open_runs, :latest_id,
     :latest_created_ms, :latest_source, :latest_started_ms, :run_id, :run_created_ms, :run_source, :run_started_ms,
     :finished_ms, :queue, :step, :message, :completed_id, :completed_ms, :day, :last_ms, :timing, :is_marked,
-    :is_restored, :is_old
+    :is_restored, :is_old,
+    :was_rejected
 FROM rows WHERE true
 ON CONFLICT (scheduler_id, tick_ms) DO UPDATE SET
     fired_at = excluded.fired_at, job_id = excluded.job_id, outcome = excluded.outcome,
@@ -73,7 +76,8 @@ ON CONFLICT (scheduler_id, tick_ms) DO UPDATE SET
     run_started_ms = excluded.run_started_ms, finished_ms = excluded.finished_ms, queue = excluded.queue,
     step = excluded.step, message = excluded.message, completed_id = excluded.completed_id,
     completed_ms = excluded.completed_ms, day = excluded.day, last_ms = excluded.last_ms, timing = excluded.timing,
-    is_marked = excluded.is_marked, is_restored = excluded.is_restored, is_old = excluded.is_old;
+    is_marked = excluded.is_marked, is_restored = excluded.is_restored, is_old = excluded.is_old,
+    was_rejected = excluded.was_rejected;
 
 -- name: delete_ticks
 -- Delete records.

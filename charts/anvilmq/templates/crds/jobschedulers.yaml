@@ -620,6 +620,10 @@ spec:
                     type: string
                     description: Identifies the last failed backfill that was reported.
                     maxLength: 128
+                  repair:
+                    type: string
+                    description: Identifies the last stopped repair that was reported.
+                    maxLength: 128
                   count:
                     type: integer
                     format: int64

@@ -56,7 +56,7 @@ async def test_history_option_keeps_a_number_of_flows() -> None:
         flow = report.spec(children={"child": report.spec()})
         await app.schedule("nightly", flow, cron="30 2 * * *", history=(1, 1))
         await env.advance("72h")
-        assert [job.created_at.day for job in await env.jobs(report)] == [3, 3]
+        assert [job.flow_id for job in await env.jobs(report)] == [(await app.ticks("nightly"))[0].run_id] * 2
         with pytest.raises(TypeError, match="history applies only to a flow"):
             await app.schedule("single", report.spec(), cron="@daily", history=(1, 1))
 
@@ -71,3 +71,34 @@ async def test_failed_graph_names_its_step() -> None:
         failing_days.clear()
         [tick] = await app.ticks("nightly")
         assert (tick.outcome, tick.failed_step) == ("failed", "load")
+
+
+async def test_repair_retries_only_the_failed_step() -> None:
+    async with testing.env(app, start=START) as env:
+        graph = Graph("billing")
+        graph.step("load", report.spec())
+        await app.schedule("nightly", graph, cron="30 2 * * *")
+        failing_days.update((1, 2))
+        await env.advance("72h")
+        failing_days.clear()
+        plan = await app.repair("nightly", date(2027, 3, 1))
+        assert [(one.action, one.steps) for one in plan.ticks] == [("retry", ["load"])] * 2 + [("none", [])]
+        await env.advance("1m")
+        assert [tick.outcome for tick in await app.ticks("nightly")] == ["completed"] * 3
+        [scheduler] = await app.schedules()
+        assert scheduler.repair is not None
+        assert (scheduler.repair.state, scheduler.repair.completed_count) == ("completed", 2)
+
+
+async def test_repair_never_runs_a_rejected_day_even_after_its_run_is_gone() -> None:
+    async with testing.env(app, start=START) as env:
+        graph = Graph("billing")
+        graph.step("load", report.spec(), depends_on=[graph.signal("approval")])
+        await app.schedule("monthly", graph, cron="30 2 1 * *", history=(0, 0))
+        await env.advance("3h")
+        [tick] = await app.ticks("monthly")
+        await app.flow(tick.run_id).reject("approval")
+        await env.advance("1h")
+        assert tick.run_id not in [job.job_id for job in await env.jobs()]
+        plan = await app.repair("monthly", date(2027, 3, 1), include=["cancelled"], from_start=True)
+        assert [(one.action, one.reason) for one in plan.ticks] == [("none", "its approval was rejected")]

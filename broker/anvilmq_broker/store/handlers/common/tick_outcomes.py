@@ -36,6 +36,8 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> set[int]:
     ticks = tick_rows.of_jobs(tx.db, [run.number for run in runs])
     runs = [run for run in runs if run.number in ticks]
     steps = _failed_steps(tx, runs)
+    unsuccessful = [run.number for run in runs if run.level and run.state > State.COMPLETED]
+    rejected = tick_rows.rejected_runs(tx.db, unsuccessful)
     writer = TickWriter(tx.db, tx.now_ms)
     latest: dict[Tick, TickRecord] = {}
     repeated = set()
@@ -45,7 +47,9 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> set[int]:
         before = latest.get(key, tick.record)
         if run.terminal:
             step = steps.get(run.number, "")
-            after = tick_records.ended(before, run, tick.source, step, tx.now_ms)
+            after = tick_records.ended(
+                before, run, tick.source, tx.now_ms, step=step, was_rejected=run.number in rejected
+            )
         else:
             after = tick_records.started(before, run.ref, TickSource.RETRY, tx.now_ms)
         writer.save(before, after)

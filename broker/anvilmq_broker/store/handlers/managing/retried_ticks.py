@@ -23,10 +23,12 @@ _REPEATS_TICK: Final = (
     "A backfill or another run has already completed this tick, so the retry repeats its work."
 )
 _OVERLAPS: Final = (
-    "Scheduler {name} has the Forbid policy, but retried runs start at once and can overlap."
+    "Scheduler {name} has the Forbid policy, but retried runs start at once and can overlap. "
+    "`anvilmq schedule repair` runs them one at a time."
 )
 _MAY_BE_REPLACED: Final = (
-    "Scheduler {name} has the Replace policy, so its next tick cancels unfinished retried runs."
+    "Scheduler {name} has the Replace policy, so its next tick cancels unfinished retried runs. "
+    "`anvilmq schedule repair` lets them finish."
 )
 
 _JobT = TypeVar("_JobT", Job, Candidate)

@@ -26,6 +26,7 @@ from anvilmq_broker.store.handlers.common import kept_runs
 from anvilmq_broker.store.handlers.flows import templates
 from anvilmq_broker.store.handlers.maintenance import run_history
 from anvilmq_broker.store.handlers.queues import settings
+from anvilmq_broker.store.handlers.schedulers import repairs
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.queries import scheduler_queries
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
@@ -100,6 +101,8 @@ def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
 def remove(tx: Transaction, stored: scheduler_rows.Stored) -> Effect:
     """Delete a scheduler without any checks, and return the effect that stops its timer."""
     tx.db.run("delete_scheduler", stored.number)
+    if stored.definition.is_repairing:
+        repairs.unmark(tx, stored.number)
     tx.db.run("abandon_history", stored.number)
     kept_runs.release_all(tx, stored.number)
     tx.log.add_tick(
@@ -164,6 +167,8 @@ def skip_past_ticks(tx: Transaction) -> None:
             for stored in page
         ]
         scheduler_rows.save_states(tx.db, restarted)
+        for stored in page:
+            repairs.abandon(tx, stored)
         after = page[-1].definition.uid
 
 

@@ -27,6 +27,8 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.flows import rendering
+from anvilmq_broker.store.handlers.schedulers import repair_runs
+from anvilmq_broker.store.handlers.schedulers.repair_runs import Turn
 from anvilmq_broker.store.handlers.schedulers.runs import Run, RunStarter
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows, tick_rows
@@ -84,9 +86,15 @@ def _fire(tx: Transaction, command: FireDue, error: Exception | None = None) -> 
     by_uid = {stored.definition.uid: stored for stored in map(scheduler_rows.to_stored, rows)}
     due = [by_uid[uid] for uid in command.uids if uid in by_uid]
     plans: list[tuple[Stored, Plan]] = []
+    turns: dict[int, Turn] = {}
     planned = 0
-    for stored in due:
+    for loaded in due:
+        stored = loaded
         if planned < MAX_WORK:
+            if loaded.definition.repair is not None:
+                turn = turns[loaded.number] = repair_runs.advance(tx, loaded)
+                planned += len(turn.effects)
+                stored = _without_deadline(turn) if _follows_repair(turn) else turn.stored
             plan = scheduler.plan(stored.definition, tx.now_ms, command.serving_since_ms)
         else:
             plan = Plan([], stored.definition)
@@ -96,7 +104,20 @@ def _fire(tx: Transaction, command: FireDue, error: Exception | None = None) -> 
             # Each day of a long outage gets a row of counts.
             first_ms, last_ms = plan.missed
             planned += min((last_ms - first_ms) // tick_records.DAY_MS, retention.TICK_DAYS_KEPT)
-    return _Firing(tx, plans, error).fire()
+    effects = [effect for turn in turns.values() for effect in turn.effects]
+    return effects + _Firing(tx, plans, turns, error).fire()
+
+
+def _follows_repair(turn: Turn) -> bool:
+    """Return whether a scheduler's due ticks must wait, or have waited, for a repair's run."""
+    return turn.holds_ticks or repair_runs.has_waited(turn.stored.definition)
+
+
+def _without_deadline(turn: Turn) -> Stored:
+    """Waive the starting deadline for this command. Firing does not save the spec."""
+    definition = turn.stored.definition
+    spec = replace(definition.spec, starting_deadline_ms=0)
+    return Stored(turn.stored.number, replace(definition, spec=spec))
 
 
 class _Progress:
@@ -109,11 +130,17 @@ class _Progress:
         is_cheap: Whether only one small job is due, which is exempt from MAX_WORK.
         owes_cleanup: Whether the runs to replace must end before the next one starts (rule 6.6).
         is_deferred: Whether the next tick waits for an open run to finish.
+        turn: What the scheduler's repair has done in this command, if it has one.
         waits_for: NOT_RENDERED or BLOCKED if the next tick must be retried later.
     """
 
     def __init__(
-        self, stored: Stored, plan: Plan, fired: set[Tick], open_runs: list[_OpenRun]
+        self,
+        stored: Stored,
+        plan: Plan,
+        fired: set[Tick],
+        open_runs: list[_OpenRun],
+        turn: Turn | None,
     ) -> None:
         self.stored = stored
         self.after = plan.after
@@ -127,6 +154,7 @@ class _Progress:
         self.is_stranded = self.latest_waits and not any(
             has_started for _, has_started, _ in open_runs
         )
+        self.turn = turn
         self.is_deferred = False
         self.waits_for: Rejection | None = None
         job = stored.definition.spec.job
@@ -149,7 +177,11 @@ class _Firing:
     """Executes one FireDue command."""
 
     def __init__(
-        self, tx: Transaction, plans: list[tuple[Stored, Plan]], error: Exception | None
+        self,
+        tx: Transaction,
+        plans: list[tuple[Stored, Plan]],
+        turns: dict[int, Turn],
+        error: Exception | None,
     ) -> None:
         self._tx = tx
         self._rejection = rejections.unexpected(error) if error else None
@@ -168,7 +200,9 @@ class _Firing:
         fired = {tick for tick, record in self._recorded.items() if record.is_handled}
         open_runs = _find_open_runs(tx, due)
         self._schedulers = [
-            _Progress(stored, plan, fired, open_runs.get(stored.number, []))
+            _Progress(
+                stored, plan, fired, open_runs.get(stored.number, []), turns.get(stored.number)
+            )
             for stored, plan in plans
         ]
         if blocked := {
@@ -207,6 +241,14 @@ class _Firing:
         for progress in self._schedulers:
             for tick in progress.ticks:
                 is_latest = tick == progress.ticks[-1]
+                if progress.turn is not None and _follows_repair(progress.turn):
+                    # Only the latest tick waits for a repair's run, and it cancels nothing.
+                    if not is_latest:
+                        yield progress, None
+                        continue
+                    if progress.turn.holds_ticks:
+                        progress.is_deferred = True
+                        break
                 if progress.is_forbidden and progress.latest_waits and is_latest:
                     # An unfinished run blocks this tick, and the scheduler lets it wait.
                     progress.is_deferred = True
@@ -334,12 +376,27 @@ class _Firing:
                 changed.append(Stored(progress.stored.number, after))
             skipped += after.skipped_count - before.skipped_count
             missed += after.missed_count - before.missed_count
-            effects.append(self._timer(after, progress))
+            if after.is_repairing:
+                effects.append(self._repair_timer(after, progress))
+            else:
+                effects.append(self._timer(after, progress))
         scheduler_rows.save_states(self._tx.db, changed)
         effects += new_nodes.added_effects(self._added, "scheduler")
         if self._late_ms or skipped or missed:
             effects.append(protocol.Ticked(self._late_ms, skipped, missed))
         return effects
+
+    def _repair_timer(self, definition: Scheduler, progress: _Progress) -> protocol.Ticks:
+        """Return the timer for the next regular tick or the repair's next turn, whichever is first."""
+        timer = self._timer(replace(definition, repair=None), progress)
+        if progress.turn is None:
+            return replace(timer, due_ms=self._tx.now_ms)  # The command had no work left for it.
+        poll_ms = self._tx.now_ms + repair_runs.POLL_MS
+        return replace(
+            timer,
+            due_ms=poll_ms if timer.due_ms is None else min(timer.due_ms, poll_ms),
+            awaits_render=timer.awaits_render or progress.turn.awaits_render,
+        )
 
     def _timer(self, definition: Scheduler, progress: _Progress) -> protocol.Ticks:
         timer, waits_for = protocol.ticks_of(definition), progress.waits_for
@@ -420,7 +477,11 @@ def _find_open_runs(tx: Transaction, due: list[Stored]) -> dict[int, list[_OpenR
         return {}
     open_runs: dict[int, list[_OpenRun]] = {}
     rows = sorted(tx.db.run_rows("open_runs", _as_rows(scheduler_numbers)))
-    for scheduler_number, job_number, created_ms, starts, cleans_up in rows:
+    repairs = (stored.definition.repair for stored in due)
+    repair_roots = {repair.run.number for repair in repairs if repair and repair.run}
+    for scheduler_number, job_number, created_ms, starts, cleans_up, root in rows:
+        if root in repair_roots:
+            continue  # It holds the ticks back by itself, or the policy ignores it (rule 6.17).
         has_started = bool(starts)
         policy = specs[scheduler_number].concurrency_policy
         if not has_started or policy in (Concurrency.FORBID, Concurrency.REPLACE):

@@ -45,6 +45,8 @@ ALTER TABLE ticks ADD COLUMN is_marked bigint NOT NULL DEFAULT 0;
 -- next
 ALTER TABLE ticks ADD COLUMN is_restored bigint NOT NULL DEFAULT 0;
 -- next
+ALTER TABLE ticks ADD COLUMN was_rejected bigint NOT NULL DEFAULT 0;
+-- next
 ALTER TABLE ticks ADD COLUMN is_old bigint NOT NULL DEFAULT 0;
 -- next
 -- Existing ticks take the outcome of their stored run. Job states 5 to 7 are the outcomes 2 to 4.
@@ -103,7 +105,7 @@ CREATE TABLE tick_histories (
     is_deleted bigint NOT NULL DEFAULT 0
 );
 -- next
-CREATE INDEX tick_histories_by_size ON tick_histories (old_rows, scheduler_id);
+CREATE INDEX tick_histories_by_size ON tick_histories (old_rows, scheduler_id) WHERE old_rows > 0;
 -- next
 CREATE INDEX tick_histories_deleted ON tick_histories (scheduler_id) WHERE is_deleted = 1;
 -- next
@@ -119,7 +121,7 @@ CREATE TABLE kept_runs (
     job_count bigint NOT NULL
 );
 -- next
-CREATE INDEX kept_runs_of_scheduler ON kept_runs (scheduler_id, flow_id);
+CREATE INDEX kept_runs_of_scheduler ON kept_runs (scheduler_id);
 -- next
 -- The newest tick that has given the scheduler a result.
 ALTER TABLE schedulers ADD COLUMN result_tick_ms bigint NOT NULL DEFAULT 0;

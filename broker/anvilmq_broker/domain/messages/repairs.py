@@ -1,0 +1,134 @@
+"""Messages for repairing the ticks of a scheduler that are not done (rule 6.17)."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+import msgspec
+
+from anvilmq_broker.domain.messages.common import JobRef, Value
+from anvilmq_broker.domain.messages.tick_history import TickView
+
+MAX_TICKS: Final = 10_000
+
+
+class Inclusion(IntEnum):
+    """Ticks that a repair runs only on request. The values are stored, and equal those of the API."""
+
+    MISSED = 1
+    SKIPPED = 2
+    CANCELLED = 3
+    COMPENSATED = 4
+    RESTORED = 5
+
+
+class RepairState(IntEnum):
+    """The values are stored, and equal those of the API."""
+
+    RUNNING = 1
+    COMPLETED = 2
+    STOPPED = 3
+    CANCELLED = 4
+
+
+class Action(IntEnum):
+    """The action of a repair on a tick. The values equal those of the API."""
+
+    NONE = 1
+    RETRY = 2
+    START = 3
+
+
+class RepairOptions(Value, frozen=True):
+    """Selects the ticks from `from_ms` up to but excluding `to_ms`, which is 0 for no limit."""
+
+    from_ms: int
+    to_ms: int = 0
+    include: tuple[Inclusion, ...] = ()
+    from_start: bool = False
+    keep_going: bool = False
+
+
+class Repair(Value, frozen=True):
+    """A scheduler's running or latest repair. It is stored by position, so new fields come last.
+
+    Attributes:
+        may_retry: The queue patterns in which the caller may retry jobs, or None for all.
+        may_add: The same for adding jobs.
+        passed: The number of ticks that no longer needed a run when their turn came.
+        tick_ms: The tick of `run`.
+        run: The run that is in progress.
+        run_ended_ms: When the previous run ended. A regular tick that was due by then goes next.
+        message: What the repair is waiting for, if it is running without a run.
+        failure: Why the latest unsuccessful tick did not complete.
+    """
+
+    options: RepairOptions
+    may_retry: list[str] | None
+    may_add: list[str] | None
+    total: int
+    started_ms: int
+    state: RepairState = RepairState.RUNNING
+    completed: int = 0
+    failed: int = 0
+    passed: int = 0
+    tick_ms: int = 0
+    run: JobRef | None = None
+    run_ended_ms: int = 0
+    finished_ms: int = 0
+    message: str = ""
+    failure: str = ""
+    failed_tick_ms: int = 0
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the repair is running, or was cancelled while a run is still in progress."""
+        return self.state is RepairState.RUNNING or self.run is not None
+
+
+class PlannedTick(Value, frozen=True):
+    """The plan for a tick or a range. `reason` explains the action NONE."""
+
+    tick: TickView
+    action: Action
+    steps: tuple[str, ...] = ()
+    reason: str = ""
+
+
+class RepairScheduler(msgspec.Struct, frozen=True, array_like=True, tag=962):
+    """Mark ticks for a repair, or only plan that.
+
+    Returns PlannedRepair, or rejects with SCHEDULER_NOT_FOUND, REPAIR_RUNNING or INVALID_FIELD.
+    """
+
+    name: str
+    options: RepairOptions
+    dry_run: bool = False
+    may_retry: list[str] | None = None
+    may_add: list[str] | None = None
+
+
+class CancelRepair(msgspec.Struct, frozen=True, array_like=True, tag=963):
+    """Cancel a running repair, or dismiss a stopped one. Returns PlannedRepair without ticks."""
+
+    name: str
+    allowed: list[str] | None = None
+
+
+class PlannedRepair(msgspec.Struct, frozen=True, array_like=True, tag=964):
+    """A plan, oldest tick first, and the repair that carries it out.
+
+    Attributes:
+        omitted: The number of records that are left out of `ticks`.
+        existing: Whether an identical request had already started `repair`.
+        triggers: The manual runs that have completed since the first failure.
+    """
+
+    time_zone: str
+    repair: Repair | None = None
+    ticks: list[PlannedTick] = []
+    selected: int = 0
+    omitted: int = 0
+    existing: bool = False
+    triggers: list[JobRef] = []

@@ -1,0 +1,210 @@
+"""Runs the ticks that a repair has marked, oldest first and one at a time (rule 6.17).
+
+A scheduler with an active repair keeps its timer due every POLL_MS. Each time, `advance` goes
+before the regular ticks. The marks and the repair's state change together with its runs, so a
+restart repeats nothing.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.repairs import Action, Repair, RepairState
+from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource
+from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.domain.state import Concurrency
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
+from anvilmq_broker.store.handlers.managing import retries
+from anvilmq_broker.store.handlers.managing.retry_plans import Plan
+from anvilmq_broker.store.handlers.schedulers import repair_plans, repairs
+from anvilmq_broker.store.handlers.schedulers.runs import Run, RunStarter
+from anvilmq_broker.store.protocol import Effect
+from anvilmq_broker.store.rows import definition_scopes, tick_rows
+from anvilmq_broker.store.rows.scheduler_rows import Stored
+from anvilmq_broker.store.rows.tick_rows import TickWriter
+from anvilmq_broker.store.transaction import Transaction
+
+POLL_MS: Final = 500
+_MAX_EXAMINED: Final = 20
+"""The number of marked ticks that one turn examines if none of them starts a run."""
+_EXCLUSIVE: Final = (Concurrency.FORBID, Concurrency.REPLACE)
+
+
+class Turn(NamedTuple):
+    """The result of advancing a repair.
+
+    Attributes:
+        holds_ticks: Whether regular ticks must wait for the repair.
+        awaits_render: Whether the next run is waiting for its template to be rendered.
+    """
+
+    stored: Stored
+    effects: list[Effect]
+    holds_ticks: bool = False
+    awaits_render: bool = False
+
+
+def advance(tx: Transaction, stored: Stored) -> Turn:
+    """Note the end of the repair's run, and start the next one if it is its turn."""
+    repair = stored.definition.repair
+    if repair is None or not repair.is_active:
+        return Turn(stored, [])
+    turn = tx.contain(lambda: _Repairer(tx, stored, repair).advance())
+    if not isinstance(turn, Exception):
+        return turn
+    # The schedule must keep running, and the same error would recur at each turn.
+    failed = replace(repair, run=None, tick_ms=0, failure=rejections.unexpected(turn).message)
+    stopped = repairs.save(tx, stored, repairs.end(tx, stored, failed, RepairState.STOPPED))
+    return Turn(stopped, [protocol.Contained(f"repair of {stored.definition.name}", turn)])
+
+
+def has_waited(definition: Scheduler) -> bool:
+    """Return whether the next regular tick became due while a repair's run kept it waiting."""
+    repair = definition.repair
+    if repair is None or definition.spec.concurrency_policy not in _EXCLUSIVE:
+        return False
+    return definition.next_tick_ms is not None and definition.next_tick_ms <= repair.run_ended_ms
+
+
+class _Repairer:
+    """Takes one turn of a scheduler's repair."""
+
+    def __init__(self, tx: Transaction, stored: Stored, repair: Repair) -> None:
+        self._tx = tx
+        self._stored = stored
+        self._repair = repair
+        self._is_exclusive = stored.definition.spec.concurrency_policy in _EXCLUSIVE
+        due_ms = scheduler.due_ms(stored.definition)
+        self._is_tick_due = due_ms is not None and due_ms <= tx.now_ms
+        self._effects: list[Effect] = []
+        self._holds_ticks = False
+        self._awaits_render = False
+
+    def advance(self) -> Turn:
+        if self._repair.run is not None:
+            self._check_run()
+        if self._repair.run is None and self._repair.state is RepairState.RUNNING:
+            self._continue()
+        holds_ticks = self._is_exclusive and (self._holds_ticks or self._repair.run is not None)
+        stored = repairs.save(self._tx, self._stored, self._repair)
+        return Turn(stored, self._effects, holds_ticks, self._awaits_render)
+
+    def _check_run(self) -> None:
+        """Count the current run if it has ended. Its record tells, even if the run is gone."""
+        tick = (self._stored.number, self._repair.tick_ms)
+        record = tick_rows.covering(self._tx.db, [tick]).get(tick)
+        outcome = record.current_outcome if record else Outcome.UNKNOWN
+        if outcome is Outcome.UNFINISHED:
+            return
+        tick_ms = self._repair.tick_ms
+        self._repair = replace(self._repair, run=None, tick_ms=0, run_ended_ms=self._tx.now_ms)
+        if outcome is Outcome.COMPLETED:
+            repairs.unmark(self._tx, self._stored.number, tick_ms)
+            self._repair = replace(self._repair, completed=self._repair.completed + 1)
+        else:
+            verb = "failed" if outcome is Outcome.FAILED else "was cancelled or removed"
+            self._fail(tick_ms, f"its run {verb}")
+
+    def _fail(self, tick_ms: int, failure: str) -> None:
+        repairs.unmark(self._tx, self._stored.number, tick_ms)
+        repair = replace(
+            self._repair, failed=self._repair.failed + 1, failure=failure, failed_tick_ms=tick_ms
+        )
+        if repair.state is RepairState.RUNNING and not repair.options.keep_going:
+            repair = repairs.end(self._tx, self._stored, repair, RepairState.STOPPED)
+        self._repair = repair
+
+    def _continue(self) -> None:
+        """Start the next marked tick that still needs a run, or end the repair if none is left."""
+        rows = self._tx.db.run("first_marked_ticks", self._stored.number, _MAX_EXAMINED)
+        if rows:
+            self._repair = replace(self._repair, message=self._wait_for_others())
+            if self._repair.message:
+                return
+        for row in rows:
+            is_dealt_with = self._attempt(TickRecord(*row))
+            if not is_dealt_with or self._repair.state is not RepairState.RUNNING:
+                return
+        if len(rows) < _MAX_EXAMINED:
+            state = RepairState.STOPPED if self._repair.failed else RepairState.COMPLETED
+            self._repair = repairs.end(self._tx, self._stored, self._repair, state)
+
+    def _wait_for_others(self) -> str:
+        """Return what the next run must wait for, or an empty string if it may start."""
+        if not self._is_exclusive:
+            return ""
+        tx = self._tx
+        definition = replace(self._stored.definition, repair=self._repair)
+        if self._is_tick_due and has_waited(definition):
+            return "the scheduler's regular run"
+        if tx.db.run("open_backfill", self._stored.number):
+            return "an unfinished backfill"
+        if not tx.db.run("other_open_run", self._stored.number, 0):
+            return ""
+        if self._is_tick_due and definition.spec.concurrency_policy == Concurrency.REPLACE:
+            # The due tick would replace the regular run, and the repair goes before that tick.
+            rows = tx.db.run_rows("open_runs", [(self._stored.number,)])
+            starter = RunStarter(tx, [definition])
+            self._holds_ticks = starter.stop(self._stored, [JobRef(*row[1:3]) for row in rows])
+            self._effects += starter.effects
+        return "an unfinished run of the scheduler"
+
+    def _attempt(self, record: TickRecord) -> bool:
+        """Check a marked tick again and run it. Return whether the next one can follow at once."""
+        repair = self._repair
+        decision = repair_plans.decide(
+            self._tx, self._stored, record, repair.options, repair.may_retry
+        )
+        if decision.action is Action.NONE and decision.rejection is None:
+            repairs.unmark(self._tx, self._stored.number, record.tick_ms)
+            self._repair = replace(repair, passed=repair.passed + 1)
+            return True
+        if decision.plan is not None:
+            run: JobRef | Rejection = self._retry(record, decision.plan)
+        else:
+            run = decision.rejection or self._start(record)
+        if isinstance(run, JobRef):
+            self._repair = replace(repair, run=run, tick_ms=record.tick_ms)
+            return False
+        if run is protocol.NOT_RENDERED or run is protocol.BLOCKED:
+            self._awaits_render = run is protocol.NOT_RENDERED
+            self._holds_ticks = True
+            return False
+        self._fail(record.tick_ms, f"it could not start: {run.message}")
+        return True
+
+    def _retry(self, record: TickRecord, plan: Plan) -> JobRef:
+        assert record.run is not None
+        tx = self._tx
+        self._effects += retries.apply(tx, plan, reset_attempts=True)
+        writer = TickWriter(tx.db, tx.now_ms)
+        retried = writer.isolate(self._stored, record.tick_ms)
+        writer.save(retried, replace(retried, latest_source=TickSource.REPAIR.value))
+        writer.flush()
+        return record.run
+
+    def _start(self, record: TickRecord) -> JobRef | Rejection:
+        tx = self._tx
+        starter = RunStarter(tx, [self._stored.definition])
+        number = tx.staged.next_number
+        nodes = starter.render(self._stored.definition, record.tick_ms, number)
+        if isinstance(nodes, Rejection):
+            return nodes
+        name = self._stored.definition.name
+        for allowed in (self._repair.may_add, self._repair.may_retry):
+            # The scheduler may have moved to other queues since the request.
+            if (rejection := definition_scopes.check_scheduler(tx.db, name, allowed)) is not None:
+                return rejection
+        (run,) = starter.start([Run(self._stored, record.tick_ms, number, nodes)]).values()
+        if isinstance(run, JobRef):
+            tick_rows.add_run(tx.db, self._stored, record.tick_ms, run, TickSource.REPAIR)
+            self._effects += [*starter.effects, *new_nodes.added_effects(nodes, "scheduler")]
+        return run

@@ -1,0 +1,153 @@
+"""Starts and cancels repairs by marking and unmarking ticks (rule 6.17). `repair_runs` runs them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import events, rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.repairs import (
+    Action,
+    CancelRepair,
+    PlannedRepair,
+    PlannedTick,
+    Repair,
+    RepairScheduler,
+    RepairState,
+)
+from anvilmq_broker.domain.messages.tick_history import Outcome
+from anvilmq_broker.domain.schedules import localtime, schedule, tick_records
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.common import pins
+from anvilmq_broker.store.handlers.schedulers import repair_plans
+from anvilmq_broker.store.handlers.schedulers.repair_plans import Selection
+from anvilmq_broker.store.protocol import Applied
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
+from anvilmq_broker.store.rows.scheduler_rows import Stored
+from anvilmq_broker.store.rows.tick_rows import TickWriter
+from anvilmq_broker.store.transaction import Transaction
+
+_MAX_LISTED: Final = 500
+
+
+def start(tx: Transaction, command: RepairScheduler) -> Applied:
+    """Plan a repair and, unless this is a dry run, mark its ticks."""
+    stored = definition_scopes.check_scheduler(tx.db, command.name, command.may_add) or _find(
+        tx, command.name, command.may_retry
+    )
+    if isinstance(stored, Rejection):
+        return Applied(stored, [])
+    current = stored.definition.repair
+    if current is not None and current.is_active:
+        if current.state is RepairState.RUNNING and current.options == command.options:
+            existing = PlannedRepair(_zone(stored), current, selected=current.total, existing=True)
+            return Applied(existing, [])
+        return Applied(rejections.repair_running(command.name), [])
+    selections = repair_plans.select(tx, stored, command.options, command.may_retry)
+    if isinstance(selections, Rejection):
+        return Applied(selections, [])
+    listed = _listed([selection.planned for selection in selections])
+    planned = PlannedRepair(
+        _zone(stored),
+        ticks=listed,
+        selected=repair_plans.count_selected(selections),
+        omitted=len(selections) - len(listed),
+        triggers=repair_plans.later_triggers(tx, stored, selections, command.may_retry),
+    )
+    if command.dry_run or not planned.selected:
+        return Applied(planned, [])
+    _mark(tx, selections)
+    repair = Repair(
+        command.options, command.may_retry, command.may_add, planned.selected, tx.now_ms
+    )
+    stored = save(tx, stored, repair)
+    return Applied(replace(planned, repair=repair), [protocol.ticks_of(stored.definition)])
+
+
+def cancel(tx: Transaction, command: CancelRepair) -> Applied:
+    """Cancel a running repair, whose current run may finish, or dismiss one that has stopped."""
+    stored = _find(tx, command.name, command.allowed)
+    if isinstance(stored, Rejection):
+        return Applied(stored, [])
+    repair = stored.definition.repair
+    if repair is not None and repair.state in (RepairState.RUNNING, RepairState.STOPPED):
+        repair = end(tx, stored, repair, RepairState.CANCELLED)
+        save(tx, stored, repair)
+    return Applied(PlannedRepair(_zone(stored), repair), [])
+
+
+def abandon(tx: Transaction, stored: Stored) -> None:
+    """End any repair after a restore, because its ticks may have run since the backup."""
+    repair = stored.definition.repair
+    if repair is not None and repair.is_active:
+        ended = end(tx, stored, replace(repair, run=None, tick_ms=0), RepairState.STOPPED)
+        scheduler_rows.set_repair(tx.db, stored, replace(ended, failure="a backup was restored"))
+
+
+def end(tx: Transaction, stored: Stored, repair: Repair, state: RepairState) -> Repair:
+    """Remove the remaining marks, and return the repair in its final state."""
+    unmark(tx, stored.number)
+    return replace(repair, state=state, finished_ms=tx.now_ms, message="")
+
+
+def save(tx: Transaction, stored: Stored, repair: Repair) -> Stored:
+    """Store a scheduler's repair if it has changed, and return the scheduler with it."""
+    if repair == stored.definition.repair:
+        return stored
+    definition = stored.definition
+    tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, definition.name, queue=definition.spec.queue)
+    return scheduler_rows.set_repair(tx.db, stored, repair)
+
+
+def unmark(tx: Transaction, scheduler_id: int, until_ms: int = schedule.LAST_MS) -> None:
+    """Remove the marks up to a time, and return the runs of those ticks to their retention."""
+    if tx.staged.pinned:
+        rows = tx.db.run("runs_of_marked_ticks", scheduler_id, until_ms)
+        if runs := sorted({number for row in rows for number in row if number is not None}):
+            pins.unpin(tx, runs)
+            pins.count_pinned(tx, tx.db.run_each("unpin_flows", runs), -1)
+    tx.db.run("unmark_ticks", scheduler_id, until_ms)
+
+
+def _find(tx: Transaction, name: str, allowed: list[str] | None) -> Stored | Rejection:
+    return (
+        definition_scopes.check_scheduler(tx.db, name, allowed)
+        or scheduler_rows.find(tx.db, name)
+        or rejections.scheduler_not_found(name)
+    )
+
+
+def _zone(stored: Stored) -> str:
+    return stored.definition.spec.time_zone or localtime.DEFAULT_ZONE
+
+
+def _listed(planned: list[PlannedTick]) -> list[PlannedTick]:
+    """Shorten a long plan, first by the ticks that are done."""
+    if len(planned) <= _MAX_LISTED:
+        return planned
+    return [one for one in planned if one.tick.outcome is not Outcome.COMPLETED][:_MAX_LISTED]
+
+
+def _mark(tx: Transaction, selections: list[Selection]) -> None:
+    """Mark the selected ticks, each of which gets a record of its own."""
+    writer = TickWriter(tx.db, tx.now_ms)
+    for whole, part, planned in selections:
+        if planned.action is Action.NONE:
+            continue
+        earlier = tick_records.clip(whole, whole.tick_ms, part.tick_ms - 1)
+        later = tick_records.clip(whole, part.end_ms + 1, whole.end_ms)
+        marked = [replace(single, is_marked=1) for single in _expand(part)]
+        writer.split(whole, [one for one in (earlier, *marked, later) if one is not None])
+    writer.flush()
+
+
+def _expand(record: TickRecord) -> Iterator[TickRecord]:
+    rest: TickRecord | None = record
+    while rest is not None:
+        if (single := tick_records.clip(rest, rest.tick_ms, rest.tick_ms)) is not None:
+            yield single
+        rest = tick_records.clip(rest, rest.tick_ms + 1, rest.end_ms)

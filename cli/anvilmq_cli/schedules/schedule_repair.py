@@ -1,0 +1,116 @@
+"""Shows the plan of a repair, and starts or cancels it."""
+
+from __future__ import annotations
+
+from datetime import date
+from typing import TYPE_CHECKING
+
+from anvilmq.tooling import repairing, tick_history
+from anvilmq.tooling.run_times import InvalidOption
+from anvilmq_cli import exits
+from anvilmq_cli.output import tables
+from anvilmq_cli.output.printer import Format, View
+from anvilmq_cli.output.tables import Column
+from anvilmq_cli.schedules.schedule_history import FLAGS, format_outcome, format_time
+from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+
+if TYPE_CHECKING:
+    from anvilmq_cli.context import Cli
+
+
+async def run(
+    cli: Cli,
+    request: pb.RepairSchedulerRequest,
+    start: date,
+    end: date | None,
+    include: list[str],
+    *,
+    ask: bool,
+) -> None:
+    """Complete the request with a range and inclusions, print its plan, and start the repair."""
+    async with cli.admin() as admin:
+        found = await admin.get_scheduler(pb.GetSchedulerRequest(name=request.name))
+        try:
+            time_zone = found.scheduler.spec.schedule.time_zone
+            request.from_at_ms, request.to_at_ms = tick_history.to_period(start, end, time_zone)
+            repairing.check_start(request.from_at_ms, cli.now_ms())
+            request.MergeFrom(pb.RepairSchedulerRequest(include=repairing.to_inclusions(include)))
+        except InvalidOption as error:
+            raise exits.UsageError(FLAGS[error.option], error.problem) from error
+        if ask and not request.dry_run:
+            preview = pb.RepairSchedulerRequest(dry_run=True)
+            preview.MergeFrom(request)
+            response = await admin.repair_scheduler(preview)
+            _print_plan(cli, response)
+            if response.selected_count and not response.existing:
+                if not cli.terminal.confirm(f"Repair {_count(response)} of {request.name}?"):
+                    raise exits.CommandExit(exits.FAILED, "no repair was started")
+                response = await admin.repair_scheduler(request)
+        else:
+            response = await admin.repair_scheduler(request)
+            _print_plan(cli, response)
+    cli.terminal.note(_summary(request, response))
+
+
+async def cancel(cli: Cli, name: str) -> None:
+    """Cancel a schedule's repair, and say how far it got."""
+    async with cli.admin() as admin:
+        response = await admin.cancel_repair(pb.CancelRepairRequest(name=name))
+    progress = repairing.describe(response.repair)
+    cli.terminal.note(
+        f"the repair of {name} is {progress}" if progress else f"{name} has no repair"
+    )
+
+
+def _print_plan(cli: Cli, response: pb.RepairSchedulerResponse) -> None:
+    time_zone = response.time_zone
+    if cli.printer.format is Format.NAME:
+        for planned in response.ticks:
+            if planned.action != pb.REPAIR_ACTION_NONE:
+                cli.terminal.out(format_time(planned.tick.at_ms, time_zone))
+    elif not cli.printer.format.is_table:
+        cli.printer.one(response, View(columns=(), details=lambda _: (), name=lambda _: ""))
+    elif response.ticks:
+        columns = (
+            Column[pb.PlannedTick]("TICK", lambda one: format_time(one.tick.at_ms, time_zone)),
+            Column[pb.PlannedTick]("OUTCOME", lambda one: _outcome(one.tick)),
+            Column[pb.PlannedTick]("ACTION", _action),
+        )
+        tables.print_table(cli.terminal, columns, list(response.ticks))
+    if response.omitted_count:
+        cli.terminal.note(f"{response.omitted_count} more records are not listed")
+    if response.trigger_ids:
+        cli.terminal.note(
+            "these manual runs have completed since the first failure, and may have done some of "
+            f"the work: {', '.join(response.trigger_ids)}"
+        )
+
+
+def _outcome(tick: pb.Tick) -> str:
+    return format_outcome(tick) + (f" ({tick.count} ticks)" if tick.count > 1 else "")
+
+
+def _action(planned: pb.PlannedTick) -> str:
+    if planned.action == pb.REPAIR_ACTION_RETRY:
+        return tables.one_line(f"retry {', '.join(planned.steps)}".strip())
+    if planned.action == pb.REPAIR_ACTION_START:
+        return "start a new run"
+    return f"none ({tables.one_line(planned.reason)})"
+
+
+def _summary(request: pb.RepairSchedulerRequest, response: pb.RepairSchedulerResponse) -> str:
+    if response.existing:
+        progress = repairing.describe(response.repair, response.time_zone)
+        return f"this repair of {request.name} is already {progress}"
+    if not response.selected_count:
+        return f"{request.name} has nothing to repair in this range"
+    if request.dry_run:
+        return f"would repair {_count(response)} of {request.name}"
+    return (
+        f"the broker is repairing {_count(response)}; "
+        f"follow it with `anvilmq schedule get {request.name}`"
+    )
+
+
+def _count(response: pb.RepairSchedulerResponse) -> str:
+    return f"{response.selected_count} {'tick' if response.selected_count == 1 else 'ticks'}"

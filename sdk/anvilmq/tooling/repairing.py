@@ -1,0 +1,148 @@
+"""Builds and reads the messages of a repair, for `Anvil.repair` and `anvilmq schedule repair`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Final
+
+import msgspec
+
+from anvilmq.tooling import proto_values, tick_history
+from anvilmq.tooling.run_times import InvalidOption
+from anvilmq.tooling.tick_history import Tick
+from anvilmq_proto.v1 import scheduler_service_pb2 as pb
+from anvilmq_proto.v1 import types_pb2
+
+INCLUSIONS: Final = ("missed", "skipped", "cancelled", "compensated", "restored")
+
+
+class Repair(msgspec.Struct, frozen=True):
+    """The progress of a scheduler's running or latest repair.
+
+    Attributes:
+        state: "running", "completed", "stopped" or "cancelled". It is "stopped" if a tick failed,
+            also with `keep_going`.
+        tick_count: The number of ticks that it selected.
+        completed_count: The number of ticks that it has completed.
+        failed_count: The number of ticks whose runs failed, were cancelled or could not start.
+        passed_count: The number of ticks that no longer needed a run when their turn came.
+        run_id: The run that is in progress, or an empty string.
+        waits_for: What the next run is waiting for, or an empty string.
+        failure: Why the latest unsuccessful tick did not complete.
+        failed_tick_at: The time of that tick.
+    """
+
+    state: str
+    tick_count: int
+    completed_count: int
+    failed_count: int
+    passed_count: int
+    run_id: str
+    waits_for: str
+    failure: str
+    failed_tick_at: datetime | None
+
+
+class PlannedTick(msgspec.Struct, frozen=True):
+    """The plan for a tick, or for a range of them.
+
+    Attributes:
+        tick: The tick and its outcome so far.
+        action: "retry" its run, "start" a new one, or "none".
+        steps: The first 20 steps that a retry runs. It may be empty late in a long plan.
+        reason: Why the action is "none".
+    """
+
+    tick: Tick
+    action: str
+    steps: list[str]
+    reason: str
+
+
+class RepairPlan(msgspec.Struct, frozen=True):
+    """The result of `Anvil.repair`.
+
+    Attributes:
+        ticks: Up to 500 records of the range, oldest first. It is empty if `existing` is true.
+        selected_count: The number of ticks that the repair runs.
+        repair: The repair. It is None in a dry run, or if no tick was selected.
+        existing: Whether an identical call had already started the repair.
+        trigger_ids: Recent manual runs that have completed since the first failure, and so may
+            have done some of the work.
+    """
+
+    ticks: list[PlannedTick]
+    selected_count: int
+    repair: Repair | None
+    existing: bool
+    trigger_ids: list[str]
+
+
+def to_inclusions(names: Iterable[str]) -> list[str]:
+    """Convert inclusions such as "missed" to the names of their enum values.
+
+    Raises:
+        InvalidOption: An inclusion is unknown.
+    """
+    return tick_history.to_enum_names("include", names, INCLUSIONS, "REPAIR_INCLUSION")
+
+
+def check_start(from_ms: int, now_ms: int) -> None:
+    """Raise InvalidOption unless a repair's range starts in the past."""
+    if from_ms > now_ms:
+        raise InvalidOption("start", "must be in the past")
+
+
+def read_plan(response: pb.RepairSchedulerResponse) -> RepairPlan:
+    """Convert the broker's response to a `RepairPlan`."""
+    ticks = [
+        PlannedTick(
+            tick_history.read(planned.tick, response.time_zone),
+            proto_values.enum_name(pb.RepairAction, planned.action),
+            list(planned.steps),
+            planned.reason,
+        )
+        for planned in response.ticks
+    ]
+    triggers = list(response.trigger_ids)
+    repair = read(response.repair)
+    return RepairPlan(ticks, response.selected_count, repair, response.existing, triggers)
+
+
+def read(message: types_pb2.Repair) -> Repair | None:
+    """Convert a protobuf repair to a `Repair`, or to None if it is unset."""
+    if not message.state:
+        return None
+    return Repair(
+        state=proto_values.enum_name(types_pb2.RepairState, message.state),
+        tick_count=message.tick_count,
+        completed_count=message.completed_count,
+        failed_count=message.failed_count,
+        passed_count=message.passed_count,
+        run_id=message.run_id,
+        waits_for=message.waits_for,
+        failure=message.failure,
+        failed_tick_at=proto_values.to_datetime(message.failed_tick_at_ms),
+    )
+
+
+def describe(message: types_pb2.Repair, time_zone: str = "") -> str:
+    """Return text such as "running, 2 of 5 ticks completed", or "" if there is no repair."""
+    repair = read(message)
+    if repair is None:
+        return ""
+    parts = [repair.state, f"{repair.completed_count} of {repair.tick_count} ticks completed"]
+    if repair.failed_count:
+        parts.append(f"{repair.failed_count} failed")
+    if repair.passed_count:
+        parts.append(f"{repair.passed_count} no longer needed")
+    if repair.run_id:
+        tick_at = tick_history.local_time(message.tick_at_ms, time_zone)
+        parts.append(f"now at {tick_at.isoformat()} in run {repair.run_id}")
+    if repair.waits_for:
+        parts.append(f"waiting for {repair.waits_for}")
+    if repair.failed_tick_at:
+        tick_at = tick_history.local_time(message.failed_tick_at_ms, time_zone)
+        parts.append(f"latest failure at {tick_at.isoformat()}")
+    return ": ".join(text for text in (", ".join(parts), repair.failure) if text)

@@ -1,0 +1,199 @@
+"""Repairing the ticks of a scheduler that are not done."""
+
+import pytest
+
+from anvilmq_broker.domain.messages import repairs
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.jobs import DeleteJob
+from anvilmq_broker.domain.messages.repairs import (
+    Action,
+    CancelRepair,
+    Inclusion,
+    RepairOptions,
+    RepairScheduler,
+    RepairState,
+)
+from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, TriggerScheduler
+from anvilmq_broker.domain.messages.tick_history import ListTicks, Outcome, TickSource
+from anvilmq_broker.domain.state import CatchUp, Concurrency, State
+from tests.support.bundles import complete, fail, new_job, policy
+from tests.support.rules import rule
+from tests.unit.conformance.scheduling import DAY, HOUR, SECOND
+
+pytestmark = rule("6.17")
+
+ONE_TRY = new_job(policy=policy(max_attempts=1))
+
+
+def fail_hours(schedules, count, **fields):
+    """Fail the first runs of an hourly scheduler, and return their ticks."""
+    schedules.define(**{"job": ONE_TRY, "every_ms": HOUR, **fields})
+    for _ in range(count):
+        schedules.after(HOUR, HOUR)
+        schedules.store.settle(fail(schedules.store.start()))
+    return schedules.ticks()
+
+
+def repair(schedules, *, dry_run=False, may_retry=None, **options):
+    return schedules.send(RepairScheduler("s", RepairOptions(0, **options), dry_run, may_retry))
+
+
+def progress(schedules):
+    current = schedules.get().health.repair
+    return current.state, current.completed, current.failed, current.passed
+
+
+def work(schedules, settle=complete):
+    """Let the repair take a turn, settle the only run that is ready, and return its tick."""
+    schedules.after(SECOND)
+    [delivery] = schedules.store.claim(10)
+    schedules.store.settle(settle(delivery))
+    return delivery.tick_at_ms
+
+
+def test_failed_ticks_run_once_in_order_across_a_restart(schedules, store):
+    ticks = fail_hours(schedules, 3)
+    assert repair(schedules).selected == 3
+    assert repair(schedules).existing
+    assert repair(schedules, keep_going=True).reason == "REPAIR_RUNNING"
+    assert work(schedules) == ticks[0]
+    schedules.down(SECOND)
+    assert [work(schedules), work(schedules)] == ticks[1:]
+    schedules.after(SECOND)
+    assert progress(schedules) == (RepairState.COMPLETED, 3, 0, 0)
+    history = store.query(ListTicks("s")).ticks
+    assert {(tick.outcome, tick.source) for tick in history} == {(Outcome.COMPLETED, TickSource.REPAIR)}
+    assert repair(schedules).selected == 0
+    assert schedules.get().run_count == 3
+
+
+def test_dry_run_marks_nothing(schedules, store):
+    fail_hours(schedules, 1)
+    before = store.rows()["ticks"]
+    assert [planned.action for planned in repair(schedules, dry_run=True).ticks] == [Action.RETRY]
+    assert store.rows()["ticks"] == before
+    assert schedules.get().health.repair is None
+
+
+def test_plan_lists_a_manual_run_that_completed_since(schedules, store):
+    fail_hours(schedules, 1)
+    run = schedules.trigger()
+    store.settle(complete(store.start()))
+    assert repair(schedules, dry_run=True).triggers == [run]
+
+
+def test_missed_ticks_run_only_on_request_and_too_many_mark_nothing(schedules, store, monkeypatch):
+    first_ms = schedules.define(every_ms=HOUR, catch_up=CatchUp.NONE).next_tick_at_ms
+    schedules.down(3 * HOUR + SECOND)
+    [planned] = repair(schedules).ticks
+    assert (planned.action, planned.reason) == (Action.NONE, "add --include missed")
+    monkeypatch.setattr(repairs, "MAX_TICKS", 2)
+    assert "more than 2 ticks" in repair(schedules, include=(Inclusion.MISSED,)).message
+    assert schedules.get().health.repair is None
+    assert repair(schedules, include=(Inclusion.MISSED,), to_ms=first_ms + 2 * HOUR).selected == 2
+    assert [work(schedules), work(schedules)] == [first_ms, first_ms + HOUR]
+    [day] = store.query(ListTicks("s", day_count=9)).days
+    assert (day.completed, day.missed) == (2, 1)
+
+
+@pytest.mark.parametrize(("keep_going", "completed"), [(False, 0), (True, 1)])
+def test_failure_stops_the_repair_unless_it_keeps_going(schedules, store, keep_going, completed):
+    fail_hours(schedules, 2)
+    repair(schedules, keep_going=keep_going)
+    work(schedules, fail)
+    schedules.after(SECOND)
+    for delivery in store.claim(10):
+        store.settle(complete(delivery))
+    schedules.after(SECOND)
+    assert progress(schedules) == (RepairState.STOPPED, completed, 1, 0)
+
+
+def test_removed_run_is_a_failure(schedules, store):
+    fail_hours(schedules, 2)
+    repair(schedules)
+    schedules.after(SECOND)
+    store.send(DeleteJob(schedules.get().health.repair.run))
+    schedules.after(SECOND)
+    assert progress(schedules) == (RepairState.STOPPED, 0, 1, 0)
+
+
+def test_tick_that_a_backfill_completes_meanwhile_is_passed(schedules, store):
+    ticks = fail_hours(schedules, 2)
+    repair(schedules)
+    work(schedules)
+    schedules.send(TriggerScheduler("s", tick_at_ms=ticks[1]))
+    store.settle(complete(store.start()))
+    schedules.after(SECOND)
+    assert progress(schedules) == (RepairState.COMPLETED, 1, 0, 1)
+
+
+def test_cancelling_lets_the_current_run_finish(schedules, store):
+    ticks = fail_hours(schedules, 2)
+    repair(schedules)
+    schedules.after(SECOND)
+    schedules.send(CancelRepair("s"))
+    assert work(schedules) == ticks[0]
+    schedules.after(SECOND)
+    assert store.claim(10) == []
+    assert progress(schedules) == (RepairState.CANCELLED, 1, 0, 0)
+
+
+def test_new_run_needs_access_to_the_current_queue(schedules, store):
+    fail_hours(schedules, 1)
+    repair(schedules, from_start=True, may_retry=[ONE_TRY.queue])
+    schedules.define(job=new_job("secret"), every_ms=HOUR)
+    schedules.after(SECOND)
+    assert progress(schedules) == (RepairState.STOPPED, 0, 1, 0)
+    assert store.claim(10, "secret") == []
+
+
+@pytest.mark.parametrize("concurrency", [Concurrency.FORBID, Concurrency.REPLACE])
+def test_repair_and_regular_ticks_take_turns(schedules, store, concurrency):
+    ticks = fail_hours(schedules, 2, concurrency_policy=concurrency, starting_deadline_ms=HOUR)
+    repair(schedules)
+    schedules.after(SECOND)
+    first = store.start()
+    schedules.after(2 * HOUR, HOUR)
+    schedules.define(job=ONE_TRY, every_ms=HOUR, concurrency_policy=concurrency, starting_deadline_ms=1)
+    assert store.claim(10) == []
+    store.settle(complete(first))
+    assert [work(schedules), work(schedules)] == [ticks[1] + 2 * HOUR, ticks[1]]
+    assert [tick.outcome for tick in store.query(ListTicks("s")).ticks] == [
+        Outcome.COMPLETED,
+        Outcome.SKIPPED,
+        Outcome.COMPLETED,
+        Outcome.COMPLETED,
+    ]
+
+
+def test_repair_goes_next_when_a_regular_run_is_replaced(schedules, store):
+    [tick] = fail_hours(schedules, 1, concurrency_policy=Concurrency.REPLACE)
+    schedules.after(HOUR, HOUR)
+    repair(schedules)
+    schedules.after(SECOND)
+    assert schedules.get().health.repair.message == "an unfinished run of the scheduler"
+    schedules.after(HOUR, HOUR)
+    assert [work(schedules), work(schedules)] == [tick, tick + 2 * HOUR]
+    assert schedules.runs()[1].state == State.CANCELLED
+
+
+def test_marked_runs_outlive_their_retention_until_the_marks_are_removed(schedules, store):
+    fail_hours(schedules, 2, limit=2)
+    second = schedules.runs()[1]
+    repair(schedules)
+    schedules.after(30 * DAY, 30 * DAY)
+    store.prune_all()
+    assert store.state(JobRef(second.number, second.created_ms)) == State.FAILED
+    schedules.send(DeleteScheduler("s"))
+    store.prune_all()
+    assert [run.state for run in schedules.runs()] == [State.WAITING]
+
+
+def test_restore_ends_the_repair_and_flags_its_ticks(schedules, store):
+    fail_hours(schedules, 1)
+    repair(schedules)
+    opening = store.reopen()
+    store.store.finish_restore(opening, store.now_ms)
+    assert progress(schedules) == (RepairState.STOPPED, 0, 0, 0)
+    assert repair(schedules).selected == 0
+    assert repair(schedules, include=(Inclusion.RESTORED,)).selected == 1
