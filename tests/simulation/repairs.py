@@ -4,6 +4,7 @@ from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.state import AttemptOutcome, State
 from anvilmq_broker.store.schema import TIMED_OUT
 from tests.simulation.specs import CONCURRENCY, QUEUES, TEMPLATES
+from tests.simulation.world import TEAM
 
 RETRIES = ("RetryJob", "RetryFlow")
 _TABLES = ("jobs", "job_bodies", "edges", "graph_steps", "checkpoints", "results", "slots", "template_uses", "receipts")
@@ -22,6 +23,8 @@ class Repairs:
     async def retry(self, method, fields):
         """Retry after a dry run, which must predict the outcome. Send some repairs a second time."""
         world = self.world
+        # A retention pass that is due runs with the next request, which must not be the dry run.
+        await world.admin.call("GetServerInfo", metadata={"authorization": f"Bearer {TEAM}"})
         await world.engine.settle()
         world.observe()
         stored, before = self._stored(), world.jobs
