@@ -10,6 +10,8 @@ USUAL_FIELDS = {
 }  # fmt: skip
 """Fields that most valid requests need. Every other field is set occasionally."""
 USUAL_AT_TOP_LEVEL = {"idempotency_key", "group_id", "children", "states", "run_key", "claim_id"}
+ABOUT_DEFINITIONS = ("Scheduler", "Template", "Definition", "Ticks", "Repair")
+"""A message with one of these words in its name has a definition's name in its field `name`."""
 PROBABILITIES = {
     "AddFlowMergeRequest.lease": 0.5,
     "BroadcastRequest.messages": 1,
@@ -81,7 +83,7 @@ class Requests:
             return team.job_ids
         if name == "lease_token":
             return [lease["lease_token"] for lease in self._own.leases]
-        names_definition = name == "name" and any(kind in message for kind in ("Scheduler", "Template", "Definition"))
+        names_definition = name == "name" and any(kind in message for kind in ABOUT_DEFINITIONS)
         if names_definition or name in ("template", "flow_template", "scheduler"):
             return [*team.definitions, team.name]
         if name == "worker_id":
