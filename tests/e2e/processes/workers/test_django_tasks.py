@@ -96,6 +96,7 @@ class Tests(TestCase):
         def receive(task_result, **_):
             finished.append(task_result.status)
         signals.task_finished.connect(receive)
+        self.addCleanup(signals.task_finished.disconnect, receive)
         results = [divide.enqueue(0), divide.enqueue(2)]
         self.env.run_until_idle()
         for result in results:
@@ -133,6 +134,7 @@ class Tests(TestCase):
             assert sys.exception() is not None
             finished.append((task_result.id, task_result.status, task_result.errors[0].exception_class))
         signals.task_finished.connect(receive)
+        self.addCleanup(signals.task_finished.disconnect, receive)
         expected = {"exit": SystemExit, "local": Exception, "fail": anvilmq.Fail, "hang": TimeoutError}
         results = {end.enqueue(how).id: error for how, error in expected.items()}
         relay.flush()
