@@ -29,7 +29,7 @@ SEPARATE_SUITES := celery dashboard dbos disk docs extras failover go images kub
 	postgres proxies release s3 temporal
 PROCESS_TESTS := $(addprefix tests/e2e/,processes cli fuzz grpc) tests/compatibility/test_suspended_handlers.py
 RELEASED_DATA_TESTS := tests/compatibility/test_data.py
-SLOW_TESTS := $(filter tests/%,$(shell cat tests/slow.txt))
+SLOW_TESTS := $(shell grep ^tests/ tests/slow.txt)
 # Selects a suite's tests unless ARGS names others.
 tests_in = -o testpaths="$(strip $1)"
 
