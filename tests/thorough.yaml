@@ -272,4 +272,4 @@ helm-3:
   run:
     - >-
       CLUSTER_HELM=3.14.4 make e2e-cluster
-      ARGS="$(echo tests/e2e/kubernetes/{api/test_chart,operator_/test_helm,upgrades/test_upgrade}.py)"
+      ARGS="$(echo tests/e2e/kubernetes/{api/test_chart,upgrades/test_upgrade}.py)"

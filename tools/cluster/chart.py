@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from tools.cluster import images, settings
+from tools.cluster import images, packages, settings
 from tools.cluster.commands import run
 from tools.cluster.kubectl import Kubectl
 
@@ -46,7 +46,9 @@ def upgraded(*flags: str) -> Iterator[None]:
 
 def render(*flags: str, namespace: str = NAMESPACE) -> str:
     """Return the output of `helm template`."""
-    return run("helm", "template", RELEASE, DIRECTORY, f"--namespace={namespace}", *flags)
+    # Older versions of Helm would assume a version of Kubernetes that the chart refuses.
+    version = f"--kube-version={packages.KUBERNETES_VERSION}"
+    return run("helm", "template", RELEASE, DIRECTORY, f"--namespace={namespace}", version, *flags)
 
 
 def create_namespace(name: str) -> Kubectl:

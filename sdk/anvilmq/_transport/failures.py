@@ -85,7 +85,11 @@ def _describe_tls_error(details: str, cause: str) -> str:
     if "ALERT_CERTIFICATE_EXPIRED" in details:
         return "the client certificate has expired. Renew the one in ANVILMQ_CLIENT_CERT_FILE"
     if "CERTIFICATE_VERIFY_FAILED" in details:
-        return f"the certificate is not trusted ({cause}). Set ANVILMQ_CA_FILE to the CA certificate that signed it"
+        # Older versions of grpcio do not say why the verification failed.
+        return (
+            f"the certificate is not trusted ({cause}). Set ANVILMQ_CA_FILE to the CA certificate "
+            "that signed it, and check that neither has expired"
+        )
     if "WRONG_VERSION_NUMBER" in details:
         return "the server does not use TLS. Use anvilmq:// instead of anvilmqs://"
     if cause == SOCKET_CLOSED or "CERTIFICATE_REQUIRED" in details:

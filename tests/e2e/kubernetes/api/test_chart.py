@@ -191,7 +191,7 @@ def test_namespaced_install_without_crds_has_no_cluster_scoped_objects() -> None
 
 @pytest.mark.parametrize("field", ["replicas=1", "storage.size=10", "storage.class=fast", "imagePullPolicy=always"])
 def test_invalid_broker_defaults_are_rejected(field: str) -> None:
-    with pytest.raises(CommandError, match="at '/brokerDefaults"):
+    with pytest.raises(CommandError, match=r"at '/brokerDefaults|- brokerDefaults"):
         chart.render(f"--set=brokerDefaults.{field}")
 
 
@@ -209,7 +209,7 @@ def test_operator_runs_as_a_single_restricted_pod(values: Path, kubectl: Kubectl
 
 
 def test_unknown_value_is_rejected_by_name() -> None:
-    with pytest.raises(CommandError, match="'replicas' not allowed"):
+    with pytest.raises(CommandError, match=r"'replicas' not allowed|replicas is not allowed"):
         chart.render("--set=replicas=2")
 
 
