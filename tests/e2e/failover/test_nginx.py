@@ -58,7 +58,8 @@ async def test_404_is_temporary_once_a_broker_has_responded(broker, tmp_path, mo
         async with Anvil(address) as app:
             await app.queue("routed").jobs()
             no_route.touch()
-            with pytest.raises(errors.Unavailable, match="no route"):
+            # nginx resets the stream right after its response, and gRPC reports whichever it handles first.
+            with pytest.raises(errors.Unavailable, match=r"no route|RST_STREAM"):
                 await app.ref("routed", "echo").add("", timeout="2s")
         async with Anvil(address) as app:
             with pytest.raises(errors.Unimplemented, match="not an AnvilMQ broker"):
