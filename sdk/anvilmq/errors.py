@@ -29,7 +29,10 @@ class AnvilError(Exception):
     """Base class for all AnvilMQ errors."""
 
     def __init__(self, message: str = "") -> None:
-        super().__init__(message or inspect.cleandoc(type(self).__doc__ or "").partition("\n")[0])
+        if not message:
+            summary = inspect.cleandoc(type(self).__doc__ or "").partition("\n\n")[0]
+            message = summary.replace("\n", " ")
+        super().__init__(message)
 
     @property
     def message(self) -> str:

@@ -109,3 +109,14 @@ def test_missing_token_error_names_the_settings() -> None:
     error = errors.from_status(status(16, "TOKEN_MISSING"))
     assert isinstance(error, errors.Unauthenticated)
     assert str(error) == "TOKEN_MISSING: the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"
+
+
+def test_default_message_is_the_whole_summary_of_the_class():
+    class Wrapped(errors.AnvilError):
+        """The summary continues
+        on a second line.
+
+        The details are left out.
+        """
+
+    assert Wrapped().message == "The summary continues on a second line."
